@@ -61,7 +61,7 @@ base_selection=("${base_packages[@]/#/--package=}")
 
 # All crates, with all features. The simulation runs the core for hundreds of clusters, so that is optimized a little.
 full_selection=(--workspace --config profile.dev.package.starling-core.opt-level=1)
-full_selection+=(--features "starling-examples/array starling-collections/formats starling-collections/lake")
+full_selection+=(--features "starling-examples/array starling/formats starling/lake")
 
 # Builds target/quick/starling-minimal. Selecting its test enables the dependency features that the base crates' tests
 # need, so ./test does not recompile any dependency.

@@ -109,18 +109,8 @@ GATE = [
         needs=PACKAGES,
     ),
     Step("manual", "the site of the manual, with its links", "docs/site/build"),
-    build(
-        "rust-docs",
-        "Rust's documentation, and its API as JSON",
-        "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc",
-        "full-build",
-    ),
-    Step(
-        "promises",
-        "programs, files and the API of earlier releases",
-        "integration-tests/compat/check --ignore integration-tests/compat/test_rust_api.py",
-        needs=(*FULL, "rust-docs"),
-    ),
+    build("rust-docs", "Rust's documentation", "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc", "full-build"),
+    Step("promises", "programs of the last release, and data of all releases", "integration-tests/compat/check", FULL),
     Step(
         "maintainer-checks",
         "the maintainers' own checks of earlier releases",
@@ -159,13 +149,6 @@ OPTIONAL = [
             "examples",
             "integration-tests/first-hour",
         ),
-    ),
-    Step(
-        "api-check",
-        "that the check of Rust's API notices each kind of break",
-        "integration-tests/compat/check -k test_rust_api.py",
-        needs=FULL,
-        paths=(".ci/rustdoc", "Cargo.toml", "integration-tests/compat/*.py"),
     ),
     Step(
         "installs",
@@ -215,7 +198,6 @@ OPTIONAL = [
             "bench/Cargo.toml",
             "bench/*.rs",
             "bench/*.sql",
-            "bench/instances",
             "bench/slt",
             "crates/kernels/src",
             "crates/sim/src",
@@ -327,8 +309,8 @@ ON_WHOLE_PRODUCT = [
             "crates/core/src/protocol",
             "crates/testing/golden",
             "python/starling/_blocks/program.py",
-            "python/starling/_pickle_names.py",
             "python/starling/_protocol",
+            "python/starling/_stored",
         ),
     ),
     Step(

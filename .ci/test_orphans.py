@@ -22,7 +22,7 @@ STEP_OF_FOLDER = {
     "integration-tests/first-hour": "first-hour-optimized",
     "python/libraries": "all-libraries",
 }
-"""These steps give pytest the whole folder. `api-check` has the one file that `promises` leaves out."""
+"""These steps give pytest the whole folder."""
 CHAT = Path("examples/chat")
 """A workspace of its own, with one test program."""
 MOD_ITEM = re.compile(

@@ -34,7 +34,7 @@ PYTHON_INPUTS = (
     "python/starling",
     "python/tests",
 )
-PAGES_OF_FOLDER = {"package": ("docs/api/*.md", "docs/getting-started-python.md")}
+PAGES_OF_FOLDER = {"package": ("docs/api/*.md", "docs/getting-started-python.md", "docs/nightly-jobs.md")}
 """The pages that the tests of a folder read."""
 SHARDS_OF_FOLDER = {"clusters": 3, "frames": 3, "resume": 2, "shuffle": 2, "sql": 2}
 """A large folder is divided, so that each unit fits between the gate and the earliest deadline."""

@@ -1,5 +1,5 @@
 # Builds and tests the wheels, the sdist, the conda and Debian packages, the images and the Helm chart. For a tag such
-# as v0.5.0, it then publishes the wheels, the sdist, the image and the chart. docs/internals/releasing.md has the set-up.
+# as v0.6.0, it then publishes the wheels, the sdist, the image and the chart. docs/internals/releasing.md has the set-up.
 name: Release
 
 on:

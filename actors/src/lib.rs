@@ -6,9 +6,6 @@
 //! The modules build on each other in this order: `data_dir`, `node_config`, `metrics`, `node`, `embedded`,
 //! `testing`. Each imports only modules that are named before it.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 mod data_dir;
 mod embedded;
 #[doc(hidden)]

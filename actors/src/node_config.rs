@@ -17,7 +17,6 @@ pub(crate) const NTHREADS_MAX: u32 = 4096;
 
 /// The role of a node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum NodeRole {
     /// The node runs the scheduler, and has priority in elections.
     Scheduler,
@@ -47,7 +46,6 @@ impl NodeRole {
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct NodeConfig {
     /// A human-readable name.
     pub name: String,
@@ -160,14 +158,6 @@ impl MeshOptions {
         self
     }
 
-    /// Another name of [`resource`](MeshOptions::resource).
-    #[cfg(feature = "entities")]
-    #[deprecated(note = "use `resource`")]
-    #[must_use]
-    pub fn entity_resource<T: Send + Sync + 'static>(self, value: T) -> MeshOptions {
-        self.resource(value)
-    }
-
     /// With `false`, the node calls entities but hosts none, as suits a script. By default, every role but `Scheduler`
     /// hosts the program's types.
     #[cfg(feature = "entities")]
@@ -221,7 +211,6 @@ impl MeshOptions {
 
 /// The file in which a scheduler records its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct RecordConfig {
     /// The file.
     pub path: PathBuf,
@@ -269,7 +258,6 @@ impl NodeConfig {
 
 /// The reasons why a node has stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Stopped {
     /// The program has shut the node down.
     #[error("the node was shut down")]

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use starling::core::ids::Term;
+use starling::inspect::Term;
 use starling::{Cluster, ClusterSecret, ConnectOptions, NodeStatus};
 use tempfile::TempDir;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use starling::ClusterSecret;
-use starling::core::ids::{JobId, NodeId, TaskId};
+use starling::inspect::{JobId, NodeId, TaskId};
 use starling_runtime::mesh::{BlockStore, Link, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Role, parse_addr};
 use starling_runtime::secret::SECRET_ENV;
 use starling_runtime::value::{Buffer, Encoded};

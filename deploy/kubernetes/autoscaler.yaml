@@ -5,7 +5,7 @@
 #
 # Each worker is a bare pod, because a Deployment would choose which pod to remove. The autoscaler may create and
 # delete any pod of its namespace, and such a pod can mount any Secret there. So give the cluster its own namespace.
-# Replace both occurrences of `starling:0.5.0` with your image.
+# Replace both occurrences of `starling:0.6.0` with your image.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -51,7 +51,7 @@ data:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: node
-          image: starling:0.5.0
+          image: starling:0.6.0
           args: [--role, worker, --name, group-name, --threads, "2", --memory-limit, 6GiB, --config, /etc/starling/node.toml]
           ports: [{name: node, containerPort: 8786}]
           resources:
@@ -119,7 +119,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: node
-          image: starling:0.5.0
+          image: starling:0.6.0
           args:
             - autoscale
             - --minimum=0

@@ -7,7 +7,7 @@
 #     kubectl scale deployment starling-worker --replicas 3
 #     kubectl exec starling-0 -- starling status --wait 3
 #
-# Replace `starling:0.5.0` with your image. Only the schedulers have the cluster's secret. Workers
+# Replace `starling:0.6.0` with your image. Only the schedulers have the cluster's secret. Workers
 # start once issue-tickets has stored their ticket.
 apiVersion: v1
 kind: ConfigMap
@@ -67,7 +67,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: starling, app.kubernetes.io/component: scheduler}
       containers:
         - name: node
-          image: starling:0.5.0
+          image: starling:0.6.0
           command: [node, --config, /etc/starling/node.toml]
           # The three pods found the cluster together. One that has lost its volume only joins.
           args: [--role, scheduler, --bootstrap-together, --data-dir, /var/lib/starling/data]
@@ -144,7 +144,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: node
-          image: starling:0.5.0
+          image: starling:0.6.0
           # The process needs some headroom above --memory-limit. Keep --threads equal to the CPU request: without it, a
           # pod with no CPU limit takes a thread for each core of the host.
           args: [--role, worker, --threads, "2", --memory-limit, 6GiB, --config, /etc/starling/node.toml]

@@ -34,9 +34,14 @@ from dask.core import flatten
 from starling._core import open_clients
 from starling._dask_compat.exchange import writes_of
 from starling._protocol.portable_functions import PortableFunction
-from starling._resume.fingerprints.released_names import released_name
 from starling._shuffle import hooks
 from starling._shuffle.frames import pieces, tasks
+
+try:
+    from starling._stored.fingerprint_names import released_name
+except ImportError:
+    # This script also runs with the package of 0.5.0.
+    from starling._resume.fingerprints.released_names import released_name  # type: ignore[no-redef]
 
 Graph = dict[Any, Any]
 

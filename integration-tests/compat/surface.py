@@ -1,6 +1,6 @@
 """Lists the public surface: Python names and parameters, CLI commands and options, and dashboard routes.
 
-`surface.py NODE` adds those of a release to `released-surface.txt`. The package `starling` must be importable.
+`surface.py NODE` writes those of a release to `released-surface.txt`. The package `starling` must be importable.
 """
 
 import inspect
@@ -16,7 +16,7 @@ import starling
 
 OPENAPI = Path(__file__).resolve().parents[2] / "crates/observe/openapi.json"
 SNAPSHOT = Path(__file__).with_name("released-surface.txt")
-"""The union of the surfaces of all releases."""
+"""The surface of the last release, without what an upgrade step has removed since."""
 
 
 def surface(node: Path) -> set[str]:
@@ -74,5 +74,5 @@ def route_lines() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    lines = {*SNAPSHOT.read_text().splitlines(), *surface(Path(sys.argv[1]))}
+    lines = surface(Path(sys.argv[1]))
     SNAPSHOT.write_text("".join(f"{line}\n" for line in sorted(lines)))

@@ -83,3 +83,30 @@ def test_a_stored_job_stops_if_the_rows_of_its_tasks_are_deleted(sandbox: Sandbo
     unpack_job(sandbox, "00026bc9/frames-job.tar.xz")
     with pytest.raises(AssertionError, match=r"ResumeError.*days\.db"):
         sandbox.run(*IN_JOB_FOLDER, "env", "RESET=days", *RESUME)
+
+
+def test_stored_futures_bags_arrays_and_queries_are_skipped(sandbox: Sandbox) -> None:
+    unpack_job(sandbox, "d2c66ee2/job.tar.xz")
+    outputs = [file for suffix in ("csv", "parquet", "txt") for file in sandbox.home.glob(f"job/*/*.{suffix}")]
+    written = {file: file.stat().st_mtime_ns for file in outputs}
+    assert len(written) == 13
+
+    printed = sandbox.run(*IN_JOB_FOLDER, "sh", "-c", '"$@" 2>&1', "-", *RESUME).splitlines()
+
+    assert sorted(line for line in printed if line.startswith("ran ")) == ["ran load 0", "ran load 2", "ran load 3"]
+    assert [line for line in printed if not line.startswith(("ran ", "starling:"))] == [
+        "lines 303",
+        "blocks 3000.0",
+        "engine 44850",
+        "filtered 25758",
+        "sorted 89700",
+        "exported 79800",
+    ]
+    assert "starling: resumed 59 of 63 tasks" in printed
+    assert {file: file.stat().st_mtime_ns for file in outputs} == written
+
+
+def test_a_stored_journal_is_described(sandbox: Sandbox) -> None:
+    sandbox.run("tar", "--extract", "--file", RELEASES / "d2c66ee2/job.tar.xz")
+    described = sandbox.run(sys.executable, "-m", "starling", "--describe-journal", "job/journal")
+    assert "43 saved results, and the files of 19 tasks" in described

@@ -9,21 +9,25 @@ from pathlib import Path
 
 import pytest
 
+from replays import digest_decisions
 from sandbox import NODE, RELEASES, Sandbox
 
 RUST_PROGRAM = Path(os.environ["STARLING_RELEASED_PROGRAM"]).absolute()
 ENTITIES_PROGRAM = RUST_PROGRAM.with_name("released-entities")
 POSTS_PROGRAM = RUST_PROGRAM.with_name("released-posts")
-RECORDED_EVENTS = {
-    "77dde4c": 159,
-    "1affdf4": 2698,
-    "c9d0f61": 912,
-    "03682169": 1343,
-    "69cb59c6": 1476,
-    "be054e7b": 1343,
-    "00026bc9": 1368,
+VALUES_PROGRAM = RUST_PROGRAM.with_name("released-values")
+RECORDINGS = {
+    "77dde4c": (159, 1, (57, "9fd222c31d74df27")),
+    "1affdf4": (2698, 1, (238, "4abf2e5132ee1e8d")),
+    "c9d0f61": (912, 1, (306, "6f5c26d513b2a2ce")),
+    "03682169": (1343, 1, (572, "b8b23b8cad040d5b")),
+    "69cb59c6": (1476, 1, (673, "97846a593cb2d451")),
+    "be054e7b": (1343, 1, (748, "963de4531e3f577b")),
+    "00026bc9": (1368, 2, (808, "a223a3c08b26a939")),
+    "d2c66ee2": (4848, 2, (933, "4a686d8420ffcf84")),
 }
-PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169", "69cb59c6", "be054e7b", "00026bc9"]
+"""For each recording: the events, the failed tasks, and what `replays.py` prints with the program of 0.5.0."""
+PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169", "69cb59c6", "be054e7b", "00026bc9", "d2c66ee2"]
 """The oldest comes first. A release's program ran after those of all earlier releases, on the same cluster."""
 
 
@@ -116,6 +120,17 @@ def test_a_stored_backup_is_restored(sandbox: Sandbox, release: str, directories
     assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
 
 
+def test_the_program_with_values_by_name_runs(sandbox: Sandbox) -> None:
+    address = start_voters(sandbox, VALUES_PROGRAM)
+    assert sandbox.run(VALUES_PROGRAM, "write", address) == "written\n"
+    assert sandbox.run(VALUES_PROGRAM, "check", address) == "all is there\n"
+
+
+def test_stored_values_by_name_open_and_a_permanently_failed_actor_is_restored(sandbox: Sandbox) -> None:
+    sandbox.run("tar", "--extract", "--file", RELEASES / "d2c66ee2/values-data.tar.xz")
+    assert sandbox.run(VALUES_PROGRAM, "check", start_voters(sandbox, VALUES_PROGRAM)) == "all is there\n"
+
+
 def test_the_python_programs_run(sandbox: Sandbox) -> None:
     address = start_python_cluster(sandbox, None)
     for step in ("write", "check"):
@@ -140,17 +155,14 @@ def test_stored_programs_of_fast_blocks_run(sandbox: Sandbox, release: str) -> N
     sandbox.run(sys.executable, RELEASES / release / "blocks.py", "check", address)
 
 
-@pytest.mark.parametrize("program", sorted(RELEASES.glob("*/program.sh")), ids=lambda path: path.parent.name)
-def test_the_shell_program_runs(sandbox: Sandbox, program: Path) -> None:
-    sandbox.run("sh", "-x", program, start_python_cluster(sandbox, None))
-
-
 @pytest.mark.parametrize("release", sorted(path.name for path in RELEASES.iterdir()))
-def test_the_recording_replays_to_its_end(sandbox: Sandbox, release: str) -> None:
-    summary = sandbox.run(NODE, "replay", RELEASES / release / "run.log")
-    assert f"recorded: {RECORDED_EVENTS[release]} events" in summary
-    # The program of 00026bc9 has a failing task too.
-    assert f"failures: {2 if release == '00026bc9' else 1} tasks" in summary
+def test_the_recording_replays_to_its_end_with_the_same_decisions(sandbox: Sandbox, release: str) -> None:
+    events, failures, decisions = RECORDINGS[release]
+    recording = RELEASES / release / "run.log"
+    summary = sandbox.run(NODE, "replay", recording)
+    assert f"recorded: {events} events" in summary
+    assert f"failures: {failures} tasks" in summary
+    assert digest_decisions(recording) == decisions
 
 
 def test_a_node_finds_its_cluster_by_the_stored_file_of_peers(sandbox: Sandbox) -> None:

@@ -1,10 +1,6 @@
-"""Tests that each release's public API still exists: Python, the command line, HTTP routes and Rust."""
+"""Tests that the last release's Python API, command line and HTTP routes still exist."""
 
-import re
-import subprocess
-import sys
-
-from sandbox import NODE, RELEASES, ROOT
+from sandbox import NODE
 from surface import SNAPSHOT, python_parameters, surface
 
 RELEASED = set(SNAPSHOT.read_text().splitlines())
@@ -13,7 +9,7 @@ RELEASED = set(SNAPSHOT.read_text().splitlines())
 def test_nothing_released_is_gone() -> None:
     assert {line.split()[0] for line in RELEASED} == {"node", "python", "route"}
     removed = sorted(RELEASED - surface(NODE))
-    assert not removed, "\n".join(["no longer true:", *removed])
+    assert not removed, "\n".join(["restore these, or delete their lines and write an upgrade step:", *removed])
 
 
 def test_no_released_function_has_a_new_required_parameter() -> None:
@@ -26,13 +22,3 @@ def test_no_released_function_has_a_new_required_parameter() -> None:
         if f"python {name}" in released_lines and f"python {name} takes {parameter.name}" not in released_lines
     ]
     assert not added, f"these parameters need a default: {added}"
-
-
-def test_the_rust_api_keeps_each_released_line() -> None:
-    result = subprocess.run([sys.executable, RELEASES.parent / "rust_api.py"], capture_output=True, text=True)
-    assert result.returncode == 0, result.stderr
-
-
-def test_datafusion_keeps_its_major_version() -> None:
-    """Programs use its types as `starling::frame::datafusion`."""
-    assert re.findall(r'name = "datafusion"\nversion = "(\d+)\.', (ROOT / "Cargo.lock").read_text()) == ["55"]

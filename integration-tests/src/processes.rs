@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::{Condvar, Mutex};
-use starling::core::ids::{NodeId, Term};
+use starling::inspect::{NodeId, Term};
 use starling::{Cluster, ClusterSecret, ConnectOptions, NodeStatus};
 use tempfile::TempDir;
 

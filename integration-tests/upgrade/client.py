@@ -14,7 +14,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from starling import Client, Lock, fire_and_forget
+from starling import Client, Lock, Queue, Variable, fire_and_forget
 
 LARGE_BYTES = 300_000
 """Large enough for shared memory, and for several frames of a stream."""
@@ -91,6 +91,14 @@ class Checks:
         self.client.set_weight(2)
         with tempfile.TemporaryDirectory() as folder:
             assert self.client.submit(end_process_once, f"{folder}/ended", workers=worker).result() == "again"
+
+    def shared(self):
+        """Passes a future through a data set, a variable and a queue."""
+        future = self.client.submit(large, "shared")
+        self.client.publish_dataset(shared=future)
+        Variable("shared").set(self.client.get_dataset("shared"))
+        Queue("shared").put(Variable("shared").get())
+        assert Queue("shared").get().result() == large("shared")
 
     def fire(self, gate, path):
         """Fires and forgets a task from a client that closes at once."""

@@ -2,7 +2,7 @@
 //!
 //! It hosts entities, and appends numbers to its own, which posts each to a second one. It answers each line of its
 //! input after ten further numbers. At the end of its input it checks both entities, tells a spawned actor its count, and
-//! leaves. Its next process asks that actor for the count. The line `names` asks whether a value can go by name.
+//! leaves. Its next process asks that actor for the count. The line `names` also sends a value by name.
 
 use std::io::Write;
 use std::time::Duration;
@@ -104,20 +104,17 @@ impl actix::Handler<Advance> for Bookmark {
     }
 }
 
-/// Returns whether a value that postcard cannot carry arrives. Otherwise it must be refused.
-async fn can_send_names(node: &Node) -> Result<bool, BoxError> {
+/// Stores a value that postcard cannot carry, and reads it again.
+async fn send_by_name(node: &Node) -> Result<(), BoxError> {
     #[derive(Clone, Serialize, Deserialize)]
     #[serde(tag = "status")]
     enum Status {
         Paid,
     }
     let variable = node.cluster().await?.variable("status");
-    match variable.set(&Status::Paid).await {
-        Err(refusal) if refusal.to_string().contains("upgrade all nodes") => return Ok(false),
-        outcome => outcome?,
-    }
+    variable.set(&Status::Paid).await?;
     let Status::Paid = variable.get().await?;
-    Ok(true)
+    Ok(())
 }
 
 #[tokio::main]
@@ -152,8 +149,12 @@ async fn main() -> Result<(), BoxError> {
             sleep(PAUSE).await;
         }
         match line {
-            Ok(line) if line == "names" => writeln!(std::io::stdout(), "{}", can_send_names(&node).await?)?,
-            Ok(_) => writeln!(std::io::stdout(), "{count}")?,
+            Ok(line) => {
+                if line == "names" {
+                    send_by_name(&node).await?;
+                }
+                writeln!(std::io::stdout(), "{count}")?;
+            }
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => break,
         }

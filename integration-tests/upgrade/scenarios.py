@@ -60,6 +60,26 @@ def start_relayed_workers(cluster, build):
         cluster.start_node(name, build, "worker", listens=False, is_remote=True)
 
 
+def assert_client_works_with_nodes(cluster, client, nodes):
+    """All nodes have the other build than the client."""
+    cluster.start_node("scheduler", nodes, "scheduler")
+    cluster.start_node("local", nodes, "worker")
+    cluster.start_node("remote", nodes, "worker", is_remote=True)
+    process = cluster.connect(client)
+    process.ask("exchange", "local", "remote")
+    process.ask("converted", "remote")
+    process.ask("shared")
+    assert is_whole(cluster, client)
+
+
+def a_new_client_uses_old_nodes(cluster, old, new):
+    assert_client_works_with_nodes(cluster, client=new, nodes=old)
+
+
+def an_old_client_uses_new_nodes(cluster, old, new):
+    assert_client_works_with_nodes(cluster, client=old, nodes=new)
+
+
 def workers_then_the_pinned_scheduler(cluster, old, new):
     cluster.start_node("scheduler", old, "scheduler")
     cluster.start_node("local", old, "worker")
@@ -72,9 +92,10 @@ def workers_then_the_pinned_scheduler(cluster, old, new):
     assert_doctor_names_protocols(cluster, old, new)
     upgrade(cluster, "remote", new)
     upgrade(cluster, "relayed-2", new)
-    if new.has_command("sql") and not old.has_command("sql"):
+    if new.has_command("sql"):
+        # The workers have the tasks of SQL, even if the scheduler lacks them.
         answer = client.ask("sql")
-        assert "the cluster does not know starling_" in str(answer), answer
+        assert answer == 6, answer
     assert_reports_arrive(cluster, new)
     upgrade(cluster, "scheduler", new)
     if new.has_command("sql"):
@@ -117,11 +138,10 @@ def entities_change_while_their_voters_and_hosts_are_replaced(cluster, old, new)
     replace_host("host-1")
     for name, build in [("voter-2", new), ("voter-2", old), ("voter-1", new), ("voter-3", new), ("voter-2", new)]:
         replace_voter(name, build)
-    assert hosts["host-1"].ask("names") is False
+    # The hosts still have different builds, and one fails if its value is refused.
+    for host in hosts.values():
+        host.ask("names")
     replace_host("host-2")
-    wait_for("values by name", lambda: hosts["host-1"].ask("names"))
-    # This one finds a snapshot with a layout.
-    replace_host("host-1")
     # A backup verifies every row.
     assert cluster.command(new, "entities", "backup", str(cluster.home / "backup")).startswith("wrote")
     cluster.clients.extend(hosts.values())
@@ -169,6 +189,8 @@ def main():
     protocol = int(sys.argv[1])
     old, new = Build(protocol - 1, *sys.argv[2:5]), Build(protocol, *sys.argv[5:8])
     for scenario in (
+        a_new_client_uses_old_nodes,
+        an_old_client_uses_new_nodes,
         workers_then_the_pinned_scheduler,
         three_voters_then_the_workers,
         entities_change_while_their_voters_and_hosts_are_replaced,

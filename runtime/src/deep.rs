@@ -110,7 +110,6 @@ fn grow_if_possible<R>(run: impl FnOnce() -> R) -> R {
 /// A value nests so deeply that no stack is large enough for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it nests too deeply: handling it takes more than {} MiB of stack", *DEEP_STACK_BYTES >> 21)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TooDeep;
 
 thread_local! {

@@ -2,9 +2,6 @@
 //!
 //! `starling_core` decides where and when a task runs; this crate carries its decisions out.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 #[doc(hidden)]
 pub mod command;
 pub mod deep;
@@ -36,16 +33,6 @@ pub mod task;
 pub mod unix_time;
 pub mod value;
 pub mod whole_file;
-
-/// The former name of [`suggest`].
-#[deprecated(note = "use `starling_runtime::suggest`")]
-pub mod near {
-    /// The former path of [`suggest::nearest`](crate::suggest::nearest).
-    // A re-export would not warn its users.
-    pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-        crate::suggest::nearest(name, known)
-    }
-}
 
 /// Items that the code written by the macros refers to. They are not part of the public interface.
 #[doc(hidden)]

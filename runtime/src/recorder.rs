@@ -1,9 +1,9 @@
 //! The flight recorder: logs a scheduler's events to a file for replay, without blocking the scheduler on disk I/O.
 //!
-//! [`Recorder::record`] encodes an event into a buffer, which a thread flushes about twenty times a second. A killed
-//! scheduler loses the events since the last flush. The buffer is bounded: if the disk cannot keep up, the recording
-//! stops and gives the reason in its last record, since a recording with a gap could not be replayed. It stops in the
-//! same way at its size limit. This is logged once and never affects the scheduler.
+//! [`Recorder::record_input`] encodes an event into a buffer, which a thread flushes about twenty times a second. A
+//! killed scheduler loses the events since the last flush. The buffer is bounded: if the disk cannot keep up, the
+//! recording stops and gives the reason in its last record, since a recording with a gap could not be replayed. It
+//! stops in the same way at its size limit. This is logged once and never affects the scheduler.
 //!
 //! The previous recording is rotated to `FILE.1`, and the one before is deleted, so a service that restarts
 //! automatically keeps the recording of the failed run. A file that is not a recording is never replaced.
@@ -19,7 +19,6 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::Time;
 use starling_core::protocol::Input;
 use starling_core::record::{Encoder, Ending, Header, MAGIC};
-use starling_core::scheduler::Event;
 
 /// The flush interval.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,7 +35,6 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Errors of starting a recording. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum RecordError {
     /// The file cannot be created or read.
     #[error("the recording {path} cannot be written: {source}; give --record another file")]
@@ -142,18 +140,9 @@ impl Drop for Recording {
 }
 
 impl Recorder {
-    /// Records that `event` comes to the scheduler at `now`. Takes the time to encode the event, and never waits for
+    /// Records that `input` comes to the scheduler at `now`. Takes the time to encode the input, and never waits for
     /// the disk. Does nothing after the end of the recording.
-    pub fn record(&self, now: Time, event: &Event) {
-        self.record_with(now, |encoder| encoder.record(now, event));
-    }
-
-    /// As [`Recorder::record`], in the current protocol.
     pub fn record_input(&self, now: Time, input: &Input) {
-        self.record_with(now, |encoder| encoder.record_input(now, input));
-    }
-
-    fn record_with(&self, now: Time, encode: impl FnOnce(&mut Encoder) -> Option<Ending>) {
         let shared = &*self.shared;
         let mut encoder = shared.lock();
         let pending_bytes = encoder.pending_bytes();
@@ -161,7 +150,7 @@ impl Recorder {
             encoder.end(now, Ending::FellBehind);
             Some(Ending::FellBehind)
         } else {
-            encode(&mut encoder)
+            encoder.record_input(now, input)
         };
         let should_flush = pending_bytes < FLUSH_BYTES && encoder.pending_bytes() >= FLUSH_BYTES;
         drop(encoder);
@@ -315,7 +304,8 @@ fn is_locked(file: &File) -> bool {
 #[cfg(test)]
 mod tests {
     use starling_core::ids::{ClientId, JobId, Term};
-    use starling_core::record::{Item, Reader};
+    use starling_core::protocol::InputItem;
+    use starling_core::record::Reader;
     use starling_core::scheduler::Config;
 
     use super::*;
@@ -325,18 +315,19 @@ mod tests {
         Header { config, term: Term(1), first_job: JobId(5), has_ledger: false, started_unix_ms: 0 }
     }
 
-    fn client(number: u32) -> Event {
-        Event::ClientJoined { client: ClientId(number) }
+    fn client(number: u32) -> Input {
+        Input::ClientJoined { client: ClientId(number) }
     }
 
     /// The clients of the recorded events, and the ending of the recording.
     fn read(bytes: &[u8]) -> (Vec<u32>, Option<Ending>) {
         let (mut clients, mut end) = (Vec::new(), None);
-        for item in Reader::open(bytes).unwrap() {
+        let mut reader = Reader::open(bytes).unwrap();
+        while let Some(item) = reader.next_input() {
             match item.unwrap() {
-                Item::Event(_, Event::ClientJoined { client }) => clients.push(client.0),
-                Item::Event(_, event) => panic!("{event:?} was not recorded"),
-                Item::Ended(_, ending) => end = Some(ending),
+                InputItem::Input(_, Input::ClientJoined { client }) => clients.push(client.0),
+                InputItem::Input(_, event) => panic!("{event:?} was not recorded"),
+                InputItem::Ended(_, ending) => end = Some(ending),
             }
         }
         (clients, end)
@@ -352,17 +343,17 @@ mod tests {
         let path = dir.path().join("events");
         let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
         let recorder = recording.recorder();
-        recorder.record(Time(1), &client(7));
+        recorder.record_input(Time(1), &client(7));
         let deadline = std::time::Instant::now() + Duration::from_secs(20);
         while std::fs::metadata(&path).unwrap().len() == 0 || read_file(&path).0.is_empty() {
             assert!(std::time::Instant::now() < deadline, "the event was not written");
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(read_file(&path), (vec![7], None));
-        recorder.record(Time(2), &client(8));
+        recorder.record_input(Time(2), &client(8));
         drop(recording);
         assert_eq!(read_file(&path), (vec![7, 8], Some(Ending::Stopped)));
-        recorder.record(Time(3), &client(9));
+        recorder.record_input(Time(3), &client(9));
         assert_eq!(read_file(&path), (vec![7, 8], Some(Ending::Stopped)));
         #[cfg(unix)]
         {
@@ -378,7 +369,7 @@ mod tests {
         let rotated = dir.path().join("events.rec.1");
         for run in 0..3 {
             let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
-            recording.recorder().record(Time(1), &client(run));
+            recording.recorder().record_input(Time(1), &client(run));
             drop(recording);
             assert_eq!(read_file(&path).0, [run]);
             if run > 0 {
@@ -416,7 +407,7 @@ mod tests {
         let path = dir.path().join("events");
         std::fs::write(&path, "").unwrap();
         let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
-        recording.recorder().record(Time(1), &client(1));
+        recording.recorder().record_input(Time(1), &client(1));
         let deadline = std::time::Instant::now() + Duration::from_secs(20);
         while std::fs::metadata(&path).unwrap().len() == 0 {
             assert!(std::time::Instant::now() < deadline, "nothing was written");
@@ -434,7 +425,7 @@ mod tests {
         let path = dir.path().join("events");
         let recording = Recording::start(&path, &header(), 10_000).unwrap();
         for number in 0..10_000 {
-            recording.recorder().record(Time(1), &client(number));
+            recording.recorder().record_input(Time(1), &client(number));
         }
         drop(recording);
         let (clients, ending) = read_file(&path);
@@ -472,7 +463,7 @@ mod tests {
             Recording::start_on(disk, Path::new("slow"), Encoder::new(&header(), 1 << 30), backlog).unwrap();
         let recorder = recording.recorder();
         for number in 0..100_000 {
-            recorder.record(Time(1), &client(number));
+            recorder.record_input(Time(1), &client(number));
         }
         assert!(recorder.shared.lock().pending_bytes() < backlog + 100);
         drop(release);
@@ -504,9 +495,9 @@ mod tests {
         let deadline = std::time::Instant::now() + Duration::from_secs(20);
         while !recorder.shared.lock().has_ended() {
             assert!(std::time::Instant::now() < deadline, "the failure was not noticed");
-            recorder.record(Time(1), &client(1));
+            recorder.record_input(Time(1), &client(1));
         }
-        recorder.record(Time(2), &client(2));
+        recorder.record_input(Time(2), &client(2));
         assert_eq!(recorder.shared.lock().pending_bytes(), 0);
         drop(recording);
     }

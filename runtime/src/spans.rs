@@ -24,7 +24,6 @@ static PROCESS_QUEUE: RwLock<Option<Spans>> = RwLock::new(None);
 
 /// What a span describes. Its trace id and span id are derived from this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Subject {
     /// A job, which is the root of its trace.
     Job(JobId),
@@ -81,7 +80,6 @@ fn hash<const N: usize>(numbers: &[u32]) -> [u8; N] {
 
 /// The value of a span attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum AttributeValue {
     /// A string.
     Text(String),
@@ -91,7 +89,6 @@ pub enum AttributeValue {
 
 /// A finished span. Times are in microseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Span {
     /// The subject.
     pub subject: Subject,

@@ -44,9 +44,6 @@
 //! typed [`Future`]s. [`Bag`] builds on it, as do data frames (feature `frame`) and arrays (feature `array`).
 //! [`Node`] embeds a node in your program, and [`main`] makes your program a full `node` with your tasks.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 pub use starling_actors::blocking;
 pub use starling_actors::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
 pub use starling_actors::{
@@ -119,13 +116,15 @@ pub use starling_arrays::{Array, ArrayError};
 pub use starling_bag as bag;
 pub use starling_bag::{Bag, BagError, csv_files as csv, stackexchange};
 pub use starling_cli as cli;
-/// The scheduler and worker internals that earlier releases exported. Newer modules are not exported, so that their
-/// types can change.
-pub mod core {
-    pub use starling_core::{
-        coordination, directory, election, explain, failure, fixed, graph, ids, label, ledger, order, query, record,
-        registry, scaling, scheduler, share, spec, task_state, task_stream, vitals, wire, worker,
-    };
+/// The identifiers and reports that a cluster returns, such as the [`Explanation`](inspect::Explanation) of a task.
+pub mod inspect {
+    pub use starling_core::explain::{Awaited, Explanation, Obstacle, ObstacleKind, Why};
+    pub use starling_core::ids::{Attempt, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
+    pub use starling_core::query::{FunctionProgress, GraphNode, JobGraph};
+    pub use starling_core::scheduler::TaskState;
+    pub use starling_core::spec::{Amount, Resources};
+    pub use starling_core::task_stream::StreamFailure;
+    pub use starling_core::wire::{KindInfo, SubmitError, WorkerInfo, WorkerStatus};
 }
 pub use starling_core::failure::{FailureCause, TaskFailure};
 pub use starling_core::graph::GraphError;
@@ -190,8 +189,10 @@ pub use starling_frame as frame;
 #[cfg(feature = "frame")]
 pub use starling_frame::functions;
 pub use starling_macros::{actor, task};
-/// Remote actors: their messages, addresses, names and groups.
-pub use starling_remote as remote;
+/// The messages and metrics of remote actors. Their addresses, names and groups are at the crate's root.
+pub mod remote {
+    pub use starling_remote::{ActorMetrics, HandlingTimes, Refused, RemoteMessage};
+}
 #[doc(hidden)]
 pub use starling_remote::__remote;
 pub use starling_remote::{
@@ -201,7 +202,10 @@ pub use starling_remote::{
 #[doc(hidden)]
 pub use starling_runtime::__private;
 pub use starling_runtime::executor::{Cancellation, TaskChild, block_on, is_cancelled, run_command};
-pub use starling_runtime::mesh;
+/// The addresses of nodes, and the errors of connections between them.
+pub mod mesh {
+    pub use starling_runtime::mesh::{MeshError, Multiaddr, Role, parse_addr};
+}
 pub use starling_runtime::parts::Parts;
 pub use starling_runtime::secret::{Authority, ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
 pub use starling_runtime::store::{MemoryConfig, MemoryConfigError};

@@ -26,7 +26,6 @@ use self::joining::RunningCluster;
 
 /// The location of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum DataDir {
     /// This directory, which no other node may use at the same time.
     At(PathBuf),

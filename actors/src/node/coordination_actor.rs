@@ -12,7 +12,7 @@ use starling_core::coordination::{
     Coordination, Coordinator, Effects, Event, FromSession, LinkId, SessionId, Step, ToSession,
 };
 use starling_core::ids::{NodeId, Term, Time};
-use starling_core::ledger::Entry;
+use starling_core::protocol::LedgerEntry;
 use starling_quorum::ProposeError;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::Link;
@@ -120,7 +120,7 @@ impl CoordinationActor {
         let Some(LeadingCoordinator { term, .. }) = &self.leader_state else { return };
         let (term, inbox) = (term.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
-            let outcome = term.quorum.propose(Entry::Coordinate(Arc::new(steps))).await;
+            let outcome = term.quorum.propose(LedgerEntry::Coordinate(Arc::new(steps))).await;
             inbox.push(CoordinationInput::Logged { term: term.id, outcome });
         });
     }
@@ -152,7 +152,7 @@ impl CoordinationActor {
         let (LeaderTerm { id: term, raft_term, quorum }, inbox) = (term.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             // This entry is a barrier: earlier proposals are committed before it, or never.
-            let barrier = Entry::Coordinate(Arc::default());
+            let barrier = LedgerEntry::Coordinate(Arc::default());
             while quorum.view().borrow().term == raft_term {
                 match quorum.propose(barrier.clone()).await {
                     Ok(()) => {

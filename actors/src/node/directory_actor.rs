@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use starling_core::directory::{Directory, Effects, Event, FromNode, HeldName, LinkId, ToNode};
 use starling_core::ids::{NodeId, Term, Time};
-use starling_core::ledger::Entry;
 use starling_core::protocol::{LedgerEntry, LedgerState};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, Mesh};
@@ -29,9 +28,9 @@ pub(crate) enum DirectoryInput {
     /// This node is no longer the leader.
     EndTerm,
     /// The outcome of proposing a ledger entry in this term.
-    Logged { term: Term, entry: Entry, outcome: Result<(), String> },
+    Logged { term: Term, entry: LedgerEntry, outcome: Result<(), String> },
     /// A node or client has opened a link.
-    Link { node: NodeId, protocol: u32, outbox: Outbox<ToNode>, welcome: oneshot::Sender<(LinkId, Term)> },
+    Link { node: NodeId, outbox: Outbox<ToNode>, welcome: oneshot::Sender<(LinkId, Term)> },
     /// Messages from the node of this link, in order.
     FromNode { link: LinkId, messages: Vec<FromNode> },
     /// The link is closed.
@@ -46,7 +45,7 @@ pub(crate) enum DirectoryInput {
 
 /// An entry as the state machine knows it, and as the ledger should record it.
 struct Proposal {
-    entry: Entry,
+    entry: LedgerEntry,
     ledger_entry: LedgerEntry,
 }
 
@@ -108,11 +107,11 @@ impl DirectoryActor {
         }
     }
 
-    fn on_logged(&mut self, term: Term, entry: Entry, outcome: Result<(), String>) {
+    fn on_logged(&mut self, term: Term, entry: LedgerEntry, outcome: Result<(), String>) {
         let Some(leader_state) = self.leader_state.as_mut().filter(|state| state.term.id == term) else { return };
         let ledger = leader_state.term.quorum.ledger();
         leader_state.machine.set_given_up(ledger.given_up());
-        if let Entry::Actor(spec) = &entry
+        if let LedgerEntry::Actor(spec) = &entry
             && ledger.given_up().iter().any(|actor| actor.spec.name == spec.name && actor.floor.is_some())
         {
             tracing::warn!(
@@ -210,7 +209,7 @@ impl NodeActor for DirectoryActor {
             DirectoryInput::BeginTerm(initial) => self.begin_term(*initial),
             DirectoryInput::EndTerm => self.end_term(),
             DirectoryInput::Logged { term, entry, outcome } => self.on_logged(term, entry, outcome),
-            DirectoryInput::Link { node, protocol, outbox, welcome } => {
+            DirectoryInput::Link { node, outbox, welcome } => {
                 let Some(term) = self.leader_state.as_ref().map(|leader_state| leader_state.term.id) else { return };
                 self.next_link += 1;
                 let link = LinkId(self.next_link);
@@ -218,13 +217,9 @@ impl NodeActor for DirectoryActor {
                 if welcome.send((link, term)).is_ok() {
                     self.links.insert(link, outbox);
                     self.event(Event::Linked { link, node });
-                    self.leader_state.iter_mut().for_each(|state| state.machine.set_protocol(node, protocol));
                 }
             }
             DirectoryInput::FromNode { link, messages } => {
-                if let Some(leader_state) = &mut self.leader_state {
-                    leader_state.machine.set_upgraded(starling_codec::is_upgraded());
-                }
                 for mut message in messages {
                     if let FromNode::Names { names, .. } = &mut message {
                         self.stop_superseded_actors(link, names);
@@ -290,7 +285,7 @@ async fn propose_entries(
                 && outcome.as_ref().is_err_and(|error| !error.was_proposed)
                 && term.quorum.ledger().snapshot_floor(name).is_none()
             {
-                outcome = term.commit(&mesh, &entry.clone().into()).await;
+                outcome = term.commit(&mesh, &entry.clone()).await;
             }
             let outcome = outcome.map_err(|error| error.problem);
             inbox.push(DirectoryInput::Logged { term: term.id, entry, outcome });
@@ -316,8 +311,8 @@ pub(crate) async fn restore(inbox: &Inbox<DirectoryInput>, name: String) -> Opti
 pub(crate) async fn serve(link: Link, inbox: Inbox<DirectoryInput>) {
     let outbox = Outbox::new();
     let (welcome, welcome_rx) = oneshot::channel();
-    let (node, protocol) = (link.peer, link.protocol());
-    inbox.extend_when_free([DirectoryInput::Link { node, protocol, outbox: outbox.clone(), welcome }]).await;
+    let node = link.peer;
+    inbox.extend_when_free([DirectoryInput::Link { node, outbox: outbox.clone(), welcome }]).await;
     let Ok((id, term)) = welcome_rx.await else { return };
     let input = |messages| DirectoryInput::FromNode { link: id, messages };
     serving::serve(link, term, Welcome::Directory { term }, &outbox, &inbox, |_| false, input).await;

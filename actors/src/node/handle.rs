@@ -207,6 +207,7 @@ impl NodeHandle {
     }
 
     /// As [`Node::mesh`](super::Node::mesh).
+    #[doc(hidden)]
     pub fn mesh(&self) -> &Mesh {
         &self.mesh
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use starling_link::{DirectoryLink, Hello, Leaders, question};
-use starling_runtime::mesh::{Mesh, MeshError};
+use starling_runtime::mesh::Mesh;
 use tokio::time::{sleep, timeout};
 
 use super::NotReady;
@@ -48,8 +48,7 @@ impl LeaderHealth {
                     answer = timeout(ANSWER_TIMEOUT, question::ask(&mesh, leader, &Hello::Commits)) => answer,
                     () = leaders.later_than(term) => continue,
                 };
-                // A leader of protocol 12 cannot tell.
-                let commits = matches!(answer, Ok(Ok(true) | Err(MeshError::EarlierProtocol { .. })));
+                let commits = matches!(answer, Ok(Ok(true)));
                 self.is_stalled.store(!commits, Ordering::Relaxed);
             }
             sleep(POLL_INTERVAL).await;

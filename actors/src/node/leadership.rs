@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_core::ids::{JobId, NodeId, Term};
-use starling_core::ledger::Entry;
+use starling_core::protocol::LedgerEntry;
 use starling_core::record::Header;
 use starling_core::scheduler::{self, Scheduler};
 use starling_quorum::{ProposeError, View};
@@ -117,12 +117,12 @@ impl Leadership {
         let is_first = quorum.ledger().terms_after == Term::default();
         if is_first {
             let base_term = Term::before_founding(unix_time::now_ms() / 1_000, rand::random());
-            quorum.propose(Entry::Founded(base_term)).await?;
-            quorum.propose(Entry::JobsBelow(JobId(rand::random()))).await?;
+            quorum.propose(LedgerEntry::Founded(base_term)).await?;
+            quorum.propose(LedgerEntry::JobsBelow(JobId(rand::random()))).await?;
         }
         let ledger = quorum.ledger();
         let first_job = ledger.jobs_below;
-        quorum.propose(Entry::JobsBelow(Scheduler::jobs_below(first_job))).await?;
+        quorum.propose(LedgerEntry::JobsBelow(Scheduler::jobs_below(first_job))).await?;
         let term = self.quorum_member.term(raft_term);
         let header = Header {
             config: self.config.clone(),

@@ -10,7 +10,7 @@ use starling_core::directory::LISTED_MAX;
 use starling_core::ids::{JobId, TaskId};
 use starling_remote::Actors;
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, Role};
+use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, PREVIOUS_RELEASE, Role};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::leadership::LeaderInboxes;
@@ -91,6 +91,7 @@ impl LinkAcceptor {
                     }
                 }
                 MeshEvent::Link { link, hello } => drop(spawn(self.clone().accept(link, hello))),
+                MeshEvent::OutdatedLink(link) => drop(spawn(refuse_outdated(link))),
                 MeshEvent::Refused { addr, refusal } => {
                     if let Some(omitted) = refusal_log_limit.allow(Instant::now()) {
                         tracing::warn!(%addr, %refusal, omitted, "a peer was not admitted");
@@ -251,10 +252,24 @@ impl LinkAcceptor {
             LinkRefusal::BadHello => link.rx.account().report(Offence::Malformed, &refusal),
             refusal => link.rx.account().report(Offence::Refused, refusal),
         }
-        if let Ok(frame) = encode_one(&Welcome::Refused(refusal)) {
-            // An error means that the peer has gone.
-            let _ = link.tx.send(frame).await;
-        }
+        send_refusal(link, refusal).await;
+    }
+}
+
+/// Tells a peer of an old release what its user has to do.
+async fn refuse_outdated(link: Link) {
+    let reason = format!(
+        "this node or client speaks protocol version {}, which is too old for the cluster: upgrade it to \
+         {PREVIOUS_RELEASE} first",
+        link.protocol()
+    );
+    send_refusal(link, LinkRefusal::NotAllowed(reason)).await;
+}
+
+async fn send_refusal(link: Link, refusal: LinkRefusal) {
+    if let Ok(frame) = encode_one(&Welcome::Refused(refusal)) {
+        // An error means that the peer has gone.
+        let _ = link.tx.send(frame).await;
     }
 }
 

@@ -177,6 +177,7 @@ impl Node {
     }
 
     /// The node's handle on the mesh.
+    #[doc(hidden)]
     pub fn mesh(&self) -> &Mesh {
         &self.parts().mesh
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use starling_core::ids::{ClientId, JobId, KindId, NodeId, Term, Time, WorkerId};
 use starling_core::protocol::{
-    ClientMessage, ClientReply, Input, KindDifference, LedgerEntry, Outputs, V15, WorkerMessage, WorkerOrder,
+    ClientMessage, ClientReply, Input, KindDifference, LedgerEntry, Outputs, WorkerMessage, WorkerOrder,
 };
 use starling_core::record::Header;
 use starling_core::scheduler::{Scheduler, TICK_US};
@@ -32,7 +32,7 @@ use super::spans::SchedulerSpans;
 use super::task_traces::TaskTraces;
 use crate::node_config::NTHREADS_MAX;
 use starling_link::background::spawn_on;
-use starling_link::{Decoding, Encoding, Outbox, Welcome, forbidden_to_viewers};
+use starling_link::{Outbox, Welcome, forbidden_to_viewers};
 
 /// How long a disconnected client may reconnect, as long as its node is alive.
 const CLIENT_GRACE: Duration = Duration::from_secs(15);
@@ -58,12 +58,7 @@ pub(crate) enum SchedulerInput {
     /// A worker's link is closed. `is_silent` means that the mesh closed it because the node stopped responding.
     WorkerLinkClosed { worker: WorkerId, is_silent: bool },
     /// A client, which runs on `node`, has opened a link. The welcome has the functions that it may submit.
-    ClientLink {
-        node: NodeId,
-        protocol: u32,
-        outbox: Outbox<ClientReply>,
-        welcome: oneshot::Sender<(ClientId, Term, Vec<KindInfo>)>,
-    },
+    ClientLink { node: NodeId, outbox: Outbox<ClientReply>, welcome: oneshot::Sender<(ClientId, Term, Vec<KindInfo>)> },
     /// Messages from a client, in order.
     FromClient { client: ClientId, messages: Vec<ClientMessage> },
     /// A client's link is closed.
@@ -136,7 +131,6 @@ struct RejectedEntry {
 
 struct WorkerLink {
     node: NodeId,
-    protocol: u32,
     outbox: Outbox<WorkerOrder>,
     /// Messages that are about to go into the outbox. Empty between inputs.
     unsent: Vec<WorkerOrder>,
@@ -144,7 +138,6 @@ struct WorkerLink {
 
 struct ClientLink {
     node: NodeId,
-    protocol: u32,
     outbox: Outbox<ClientReply>,
     unsent: Vec<ClientReply>,
 }
@@ -246,8 +239,8 @@ impl SchedulerActor {
         let position = self.effects.to_clients.len();
         self.event(Input::WorkerJoined { worker, info, protocol });
         kinds.retain(|kind| self.has_function(*kind));
-        let clients = self.clients.iter().filter(|(_, link)| link.protocol >= V15 && !kinds.is_empty());
-        let news = clients.map(|(client, _)| (*client, ClientReply::NewFunctions { kinds: kinds.clone() }));
+        let clients = self.clients.keys().filter(|_| !kinds.is_empty());
+        let news = clients.map(|client| (*client, ClientReply::NewFunctions { kinds: kinds.clone() }));
         self.effects.to_clients.splice(position..position, news);
     }
 
@@ -471,7 +464,7 @@ impl NodeActor for SchedulerActor {
                 }
                 self.next_worker += 1;
                 tracing::info!(worker = worker.number(), node = %info.node, name = %info.name, nthreads = info.nthreads, "worker joined");
-                self.workers.insert(worker, WorkerLink { node: info.node, protocol, outbox, unsent: Vec::new() });
+                self.workers.insert(worker, WorkerLink { node: info.node, outbox, unsent: Vec::new() });
                 self.add_worker(worker, info, difference, protocol);
             }
             SchedulerInput::FromWorker { worker, messages } => {
@@ -490,14 +483,14 @@ impl NodeActor for SchedulerActor {
             SchedulerInput::WorkerLinkClosed { worker, is_silent } => {
                 self.remove_worker(worker, "its link is closed", is_silent)
             }
-            SchedulerInput::ClientLink { node, protocol, outbox, welcome } => {
+            SchedulerInput::ClientLink { node, outbox, welcome } => {
                 let Some(LeadingScheduler { term, machine, .. }) = &self.leader_state else { return };
                 let client = ClientId(self.next_client);
                 if welcome.send((client, term.id, machine.functions())).is_err() {
                     return;
                 }
                 self.next_client += 1;
-                self.clients.insert(client, ClientLink { node, protocol, outbox, unsent: Vec::new() });
+                self.clients.insert(client, ClientLink { node, outbox, unsent: Vec::new() });
                 self.event(Input::ClientJoined { client });
             }
             SchedulerInput::FromClient { client, messages } => {
@@ -536,8 +529,7 @@ impl NodeActor for SchedulerActor {
             if !self.has_leader_lease() {
                 return;
             }
-            let reads_traces = |worker| self.workers.get(&worker).is_some_and(|link| link.protocol >= V15);
-            self.traces.add_to(&mut self.effects.to_workers, reads_traces);
+            self.traces.add_to(&mut self.effects.to_workers);
             let lost_workers = send_grouped(&mut self.effects.to_workers, &mut self.workers);
             let lost_clients = send_grouped(&mut self.effects.to_clients, &mut self.clients);
             for worker in lost_workers {
@@ -614,19 +606,8 @@ pub(crate) async fn serve_worker(
         .extend_when_free([SchedulerInput::WorkerLink { info, difference, protocol, outbox: outbox.clone(), welcome }])
         .await;
     let Ok((worker, term)) = worker.await else { return };
-    let input = |messages| Some(SchedulerInput::FromWorker { worker, messages });
-    let codec = (Encoding::for_protocol(protocol), Decoding::for_protocol(protocol));
-    serving::serve_while_allowed(
-        link,
-        codec,
-        term,
-        Welcome::Worker { worker, term },
-        &outbox,
-        &inbox,
-        |_| false,
-        input,
-    )
-    .await;
+    let input = |messages| SchedulerInput::FromWorker { worker, messages };
+    serving::serve(link, term, Welcome::Worker { worker, term }, &outbox, &inbox, |_| false, input).await;
     inbox.push(SchedulerInput::WorkerLinkClosed { worker, is_silent: mesh.member(node).is_none() });
 }
 
@@ -636,8 +617,7 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
     serving::throttle_registration(&link).await;
     let outbox = Outbox::new();
     let (welcome, client) = oneshot::channel();
-    let (node, protocol) = (link.peer, link.protocol());
-    inbox.extend_when_free([SchedulerInput::ClientLink { node, protocol, outbox: outbox.clone(), welcome }]).await;
+    inbox.extend_when_free([SchedulerInput::ClientLink { node: link.peer, outbox: outbox.clone(), welcome }]).await;
     let Ok((client, term, kinds)) = client.await else { return };
     tracing::info!(client = client.0, peer = %link.peer, name, "client connected");
     let (account, is_viewer) = (link.rx.account().clone(), link.access() < Access::Client);
@@ -649,10 +629,8 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
         }
         Some(SchedulerInput::FromClient { client, messages })
     };
-    let codec = (Encoding::for_protocol(link.protocol()), Decoding::for_protocol(link.protocol()));
     serving::serve_while_allowed(
         link,
-        codec,
         term,
         Welcome::Client { client, term, kinds },
         &outbox,

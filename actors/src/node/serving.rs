@@ -8,7 +8,7 @@ use starling_core::ids::Term;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Budget, Link};
 
-use starling_link::{Decoding, Encoding, MessageReceiver, Outbox, Welcome, encode_one, next_messages};
+use starling_link::{MessageReceiver, Outbox, Welcome, encode_one, next_messages};
 
 /// The rate-limit cost of a new link to an actor, in requests.
 const REGISTRATION_COST: usize = 20;
@@ -35,17 +35,12 @@ pub(super) async fn serve<Sent, Received, I>(
     Sent: Serialize + Send + 'static,
     Received: DeserializeOwned,
 {
-    let codec = (Encoding::plain(), Decoding::plain());
-    serve_while_allowed(link, codec, term, welcome, outbox, inbox, is_rate_limited, |messages| {
-        Some(to_input(messages))
-    })
-    .await;
+    serve_while_allowed(link, term, welcome, outbox, inbox, is_rate_limited, |messages| Some(to_input(messages))).await;
 }
 
-/// As [`serve`], in this encoding, and closes the link when `to_input` refuses messages.
+/// As [`serve`], but closes the link when `to_input` refuses messages.
 pub(super) async fn serve_while_allowed<Sent, Received, I>(
     link: Link,
-    (encoding, decoding): (Encoding<Sent>, Decoding<Received>),
     term: Term,
     welcome: Welcome,
     outbox: &Outbox<Sent>,
@@ -60,9 +55,9 @@ pub(super) async fn serve_while_allowed<Sent, Received, I>(
     // The message may name all tasks, and the link may last long.
     drop(welcome);
     if link.tx.send(frame).await.is_ok() {
-        outbox.start_in(encoding, link.tx, term);
+        outbox.start(link.tx, term);
         let account = link.rx.account().clone();
-        let mut messages = MessageReceiver::new_in(decoding, link.rx, term);
+        let mut messages = MessageReceiver::new(link.rx, term);
         while let Some(messages) = next_messages(&mut messages, link.peer).await {
             let limited_count = messages.iter().filter(|message| is_rate_limited(message)).count();
             if limited_count > 0 {

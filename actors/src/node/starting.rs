@@ -58,7 +58,7 @@ use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stoppe
 use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_link::background::spawn;
-use starling_link::{DirectoryLink, Leaders, LinkRefusal, join_any, remote_actors};
+use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
 
 /// The name of the file with the revoked tickets, in the data directory.
 const ACCESS_FILE: &str = "access";
@@ -622,8 +622,7 @@ impl Startup {
         })
     }
 
-    /// Registers the worker for the first time. `None` if a node that can lead has found no scheduler that
-    /// accepts it yet.
+    /// Registers the worker for the first time. `None` if a node that can lead has found no scheduler yet.
     async fn register_worker(&self, worker: &WorkerLoop) -> Result<Option<RegisteredLink>, NodeError> {
         if self.resumes_vote && self.leaders.known().is_none() {
             return Ok(None);
@@ -639,8 +638,6 @@ impl Startup {
                 Err(NodeError::Mesh(error)) if self.config.role.may_lead() && !matches!(error, MeshError::Closed) => {
                     Ok(None)
                 }
-                // The node votes and hosts actors, and its worker registers under the next leader.
-                Err(NodeError::Refused(LinkRefusal::TasksDiffer { .. })) if self.config.role.may_lead() => Ok(None),
                 first_link => first_link,
             }
         };

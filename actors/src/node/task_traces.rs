@@ -46,15 +46,14 @@ impl TaskTraces {
         self.jobs.retain(|_, job| job.client != client);
     }
 
-    /// Puts the trace of each assigned task before its assignment, for the workers that can read it.
-    pub(super) fn add_to(&self, orders: &mut Vec<(WorkerId, WorkerOrder)>, reads_traces: impl Fn(WorkerId) -> bool) {
+    /// Puts the trace of each assigned task before its assignment.
+    pub(super) fn add_to(&self, orders: &mut Vec<(WorkerId, WorkerOrder)>) {
         if self.jobs.is_empty() {
             return;
         }
         for (worker, order) in std::mem::take(orders) {
             if let WorkerOrder::Base(ToWorker::Compute(assignment)) = &order
                 && let Some(context) = self.find(assignment.task)
-                && reads_traces(worker)
             {
                 orders.push((worker, WorkerOrder::Trace { task: assignment.task, context: Box::new(context.clone()) }));
             }

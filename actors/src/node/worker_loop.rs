@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_core::ids::{NodeId, Term};
-use starling_core::protocol::V15;
 use starling_core::wire::WorkerInfo;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr, Refusal};
@@ -18,9 +17,7 @@ use super::{cluster_identity, lost_peers, worker_actor};
 use crate::node_config::{JoinedByFile, Stopped};
 use starling_client::{NodeClient, NodeError, RegistrationListener};
 use starling_link::background::spawn;
-use starling_link::{
-    Decoding, Encoding, Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, kinds_to_compare, next_messages,
-};
+use starling_link::{Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, next_messages};
 
 /// The timeout of one search for a scheduler, after the previous one was lost.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,9 +27,6 @@ const SEARCH_TIMEOUT_OVERLOADED: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The maximum backoff between attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-
-/// How long a worker that was refused for its tasks waits for another leader before it asks again.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A link that closes sooner than this triggers an exponential backoff. The backoff ends when another scheduler takes
 /// over, because a new scheduler soon recomputes the outputs of absent workers.
@@ -75,7 +69,8 @@ pub(crate) struct RegisteredLink {
 impl WorkerLoop {
     /// Registers at the scheduler. `None` if no scheduler is found in time.
     pub(crate) async fn register(&self, search_timeout: Duration) -> Result<Option<RegisteredLink>, NodeError> {
-        match self.open_link(search_timeout).await? {
+        let hello = Hello::Worker { info: self.info.clone(), kinds: Tasks::linked().infos() };
+        match self.leaders.open(&self.mesh, &hello, search_timeout).await? {
             Some((link, Welcome::Worker { worker, term })) => {
                 tracing::info!(
                     worker = worker.number(),
@@ -91,39 +86,6 @@ impl WorkerLoop {
                 Err(NodeError::Refused(LinkRefusal::BadHello))
             }
             None => Ok(None),
-        }
-    }
-
-    /// Opens the worker's link, and returns it with the answer. A scheduler before protocol 15 refuses other
-    /// built-in tasks. The worker then asks for that scheduler's list, as a client does, and tries again.
-    async fn open_link(&self, search_timeout: Duration) -> Result<Option<(Link, Welcome)>, MeshError> {
-        let open = async |hello| self.leaders.open(&self.mesh, &hello, search_timeout).await;
-        let mut kinds = Tasks::linked().infos();
-        loop {
-            let answer = open(Hello::Worker { info: self.info.clone(), kinds: kinds.clone() }).await?;
-            // Another scheduler may take over between any two of these requests.
-            let mut compatible_kinds = Tasks::linked().infos();
-            let link = match &answer {
-                Some((link, Welcome::Refused(LinkRefusal::TasksDiffer { .. }))) => link,
-                // This scheduler places tasks by the list, so it needs the true one.
-                Some((link, Welcome::Worker { .. })) if link.protocol() >= V15 && kinds != compatible_kinds => link,
-                _ => return Ok(answer),
-            };
-            if link.protocol() < V15 {
-                match open(Hello::Client { name: self.info.name.clone() }).await? {
-                    Some((client_link, Welcome::Client { kinds: scheduler_kinds, .. }))
-                        if (client_link.peer, client_link.protocol()) == (link.peer, link.protocol()) =>
-                    {
-                        compatible_kinds = kinds_to_compare(compatible_kinds, &scheduler_kinds, client_link.protocol());
-                    }
-                    Some((_, Welcome::Client { .. })) => continue,
-                    other => return Ok(other),
-                }
-            }
-            if compatible_kinds == kinds {
-                return Ok(answer);
-            }
-            kinds = compatible_kinds;
         }
     }
 
@@ -180,16 +142,6 @@ impl WorkerLoop {
             search_timeout = if has_timed_out { SEARCH_TIMEOUT_OVERLOADED } else { SEARCH_TIMEOUT };
             let problem = match outcome {
                 Ok(Some(registered)) => return registered,
-                Err(NodeError::Refused(LinkRefusal::TasksDiffer { only_worker, only_scheduler })) => {
-                    tracing::warn!(
-                        ?only_worker,
-                        ?only_scheduler,
-                        "the leader is of an earlier release, which refuses workers with other tasks: this node runs \
-                         no tasks until another node leads"
-                    );
-                    self.leaders.later_within(known, REFUSAL_INTERVAL).await;
-                    continue;
-                }
                 Ok(None) => "the mesh shows no scheduler; retrying".to_owned(),
                 Err(NodeError::Refused(refusal)) => {
                     tracing::warn!(%refusal, "could not register; trying again");
@@ -240,11 +192,10 @@ impl WorkerLoop {
     async fn serve(&self, RegisteredLink { link, term }: RegisteredLink) {
         use worker_actor::WorkerInput;
         let outbox = Outbox::new();
-        let protocol = link.protocol();
-        outbox.start_in(Encoding::for_protocol(protocol), link.tx, term);
+        outbox.start(link.tx, term);
         self.inbox.extend_when_free([WorkerInput::Registered { outbox: outbox.clone() }]).await;
         self.registered.send_replace(true);
-        let mut messages = MessageReceiver::new_in(Decoding::for_protocol(protocol), link.rx, term);
+        let mut messages = MessageReceiver::new(link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
                 self.inbox.extend_when_free([WorkerInput::FromScheduler(messages)]).await;

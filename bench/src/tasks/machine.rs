@@ -53,7 +53,7 @@ pub(super) fn run(plan: &BenchPlan, report: &mut BenchReport) {
             .wrong(failure.is_some())
             .with("workers", workers)
             .note(size)
-            .note("time in Scheduler::handle for a merge graph, from submission to release; cpu_s and peak include the driver")
+            .note("time in Scheduler::apply for a merge graph, from submission to release; cpu_s and peak include the driver")
             .note(failure.unwrap_or_default());
         if let Some((other, ratio)) = flatness {
             line = line.with_figure("flatness", ratio).note(format!("flatness is this min over that of {other}"));

@@ -14,7 +14,6 @@ use starling_runtime::value::Buffer;
 ///
 /// The elements are sent out of band, without a copy. For a view, only its own elements are sent.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct AnyBlock(pub Chunk);
 
 impl AnyBlock {

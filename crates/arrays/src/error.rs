@@ -15,7 +15,6 @@ use starling_runtime::value::CodecError;
 /// The reason why an array cannot be computed. No state was changed. Retrying may help if a node was lost; all other
 /// errors are deterministic.
 #[derive(Clone, Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ArrayError {
     /// The expression is invalid. Nothing was computed.
     #[error("{problem} (built at {place})")]
@@ -63,7 +62,6 @@ pub enum ArrayError {
 
 /// An error in an expression, detected when it is built.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum BuildError {
     /// The shapes of two arrays cannot be broadcast together.
     #[error("shapes {left:?} and {right:?} do not broadcast: axis {axis} has {here}, the other {there}")]

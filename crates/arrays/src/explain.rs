@@ -13,7 +13,6 @@ use crate::stage::{Stage, StageOutput, TaskBytes};
 /// The steps that compute an array. It displays one line per step, with a warning if tasks need more memory than the
 /// workers have.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Explanation {
     /// The steps. Each needs only earlier ones.
     pub steps: Vec<ExplainedStep>,
@@ -23,7 +22,6 @@ pub struct Explanation {
 
 /// Tasks of one kind. All bytes are estimates.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ExplainedStep {
     /// The kind of the tasks, or the name of an algorithm that submits several kinds.
     pub kind: String,

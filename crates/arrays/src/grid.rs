@@ -9,7 +9,6 @@ use starling_kernels::Dims;
 
 /// A contiguous range of indices along an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Span {
     /// The first index.
     pub start: usize,
@@ -19,7 +18,6 @@ pub struct Span {
 
 /// The chunks of one axis: its block boundaries, like one entry of Dask's `chunks`. An empty axis has one empty block.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Cuts {
     /// Blocks of equal length, except that the last may be shorter. This takes constant memory.
     Regular {
@@ -126,7 +124,6 @@ impl Cuts {
 
 /// The block grid of an array: the block boundaries along each axis. Blocks are numbered in C order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Grid {
     /// The block boundaries along each axis.
     pub axes: SmallVec<[Cuts; 4]>,

@@ -21,9 +21,6 @@
 //! | input and output | `files`, `convert` |
 //! | algorithms | `sorting`, `scans`, `statistics`, `products`, `linalg`, `fft` |
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 mod arrange;
 mod axis_map;
 mod block;
@@ -66,9 +63,6 @@ mod view;
 // `Cluster::local` needs the nodes of this crate.
 #[cfg(test)]
 use starling_actors as _;
-// `Array::to_frame` needs the engine of this crate.
-#[cfg(feature = "frame")]
-use starling_frame as _;
 
 pub use arrange::PadMode;
 pub use block::{AnyBlock, Block};

@@ -24,7 +24,6 @@ const BLOCKS_MAX: usize = 100_000;
 /// # }
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Blocks {
     /// Blocks of about 32 MiB, whose sides are of similar length.
     #[default]

@@ -9,7 +9,6 @@ use starling_files::input::ReadError;
 
 /// An error from computing a bag. No partial result is stored. If a node was lost, a retry may succeed.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum BagError {
     /// A task failed, or the client cannot reach the cluster.
     #[error(transparent)]

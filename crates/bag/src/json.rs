@@ -19,7 +19,6 @@ use serde_json::Value;
 /// assert_eq!(json["name"], "Ada");
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Json(pub Value);
 
 impl Deref for Json {

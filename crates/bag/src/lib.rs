@@ -78,9 +78,6 @@
 //! # }
 //! ```
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 mod aggregate;
 mod combine;
 // Not `csv`, which `use starling::bag::*` would bring into conflict with the crate of that name.
@@ -552,9 +549,9 @@ impl<T: Data> Bag<T> {
         let Some((files, wanted)) = self.untyped_csv_source() else { return items(output).map_err(BagError::Items) };
         let scanned = files.scan().await?;
         // The partitions are the ranges of the files, file by file.
-        let mut partition_paths =
-            scanned.files.iter().flat_map(|(file, split)| split.ranges.iter().map(|_| &file.path));
-        let path = partition_paths.nth(partition).map_or(files.pattern(), String::as_str);
+        let mut partition_files = scanned.files.iter().flat_map(|(file, split)| split.ranges.iter().map(move |_| file));
+        let file = partition_files.nth(partition);
+        let path = file.map_or(files.pattern(), |file| file.path.as_str());
         let (_, names) = wanted.select(&scanned.columns, path, files.missing_columns())?;
         let header = ByteRecord::from(names);
         let rows = |output: &Buckets| -> Result<Vec<T>, BagError> {
@@ -564,9 +561,17 @@ impl<T: Data> Bag<T> {
                     let (offset, row) = row_fields(item).map_err(BagError::Items)?;
                     match row.deserialize(Some(&header)) {
                         Ok(row) => rows.push(row),
+                        // A wrong encoding is the fault of the whole file, so it is never skipped.
+                        Err(_) if row.iter().any(|field| std::str::from_utf8(field).is_err()) => {
+                            let path = path.to_owned();
+                            // The client can count lines only if it has the same file as the workers.
+                            return Err(BagError::from(match file.filter(|file| file.open(0, 0).is_ok()) {
+                                Some(file) => CsvError::NotUtf8 { path, line: file.line_at(offset) },
+                                None => CsvError::Record { path, offset, message: NOT_UTF8.to_owned() },
+                            }));
+                        }
                         Err(error) => {
-                            let is_text = row.iter().all(|field| std::str::from_utf8(field).is_ok());
-                            let message = if is_text { format_csv_error(&header, &error) } else { NOT_UTF8.to_owned() };
+                            let message = format_csv_error(&header, &error);
                             if !files.skips_bad_rows() {
                                 return Err(CsvError::Record { path: path.to_owned(), offset, message }.into());
                             }

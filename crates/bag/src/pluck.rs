@@ -26,7 +26,6 @@ const ERROR_VALUE_CHARS_MAX: usize = 200;
 /// assert_eq!(fields.map(|field| field.to_string()), ["\"name\"", "0", "[\"id\",\"name\"]"]);
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Field {
     /// A field of an object.
     Name(String),

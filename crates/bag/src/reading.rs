@@ -20,7 +20,6 @@ const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// Options for reading text files.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TextOptions {
     /// The size of a partition in bytes. By default, 0, it is 16 to 64 MiB, depending on the size of all files and the
     /// number of the cluster's threads. A compressed file is one partition, and is streamed.
@@ -64,7 +63,6 @@ impl TextOptions {
 
 /// How to handle lines that are invalid JSON, such as truncated ones, or that do not match the item type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum JsonErrors {
     /// The computation fails. The error names the file, the line, the column and the problem.
     #[default]
@@ -85,7 +83,6 @@ impl JsonErrors {
 
 /// Options for reading files of JSON lines.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct JsonOptions {
     /// The size of a partition in bytes. By default, 0, it is 16 to 64 MiB, depending on the size of all files and the
     /// number of the cluster's threads. A compressed file is one partition, and is streamed.
@@ -179,7 +176,7 @@ impl<T: Data> Bag<T> {
     /// partition each.
     ///
     /// As for tables, the dialect is detected from a file's first records: the delimiter (comma, semicolon, tab, pipe,
-    /// or the one in a first line such as `sep=;`), the encoding, and a title above the header. Duplicate column names
+    /// or the one in a first line such as `sep=;`), and a title above the header. Duplicate column names
     /// get a suffix (`phone`, `phone_1`). Use [`read_csv_with`](Bag::read_csv_with) to override detection.
     ///
     /// Whitespace around column names is ignored when matching fields of `T`. Values are not trimmed, so a number with
@@ -197,7 +194,7 @@ impl<T: Data> Bag<T> {
     /// | `quote` | the quote character | `"` |
     /// | `escape` | the escape character within quoted fields | detected, if it is a backslash |
     /// | `comment` | the comment character | none |
-    /// | `encoding` | a name such as `windows-1250` | detected |
+    /// | `encoding` | a name such as `windows-1250`; a byte-order mark overrides it | UTF-8 |
     /// | `decimal`, `thousands` | the decimal and thousands separators | a point, or detected; none |
     /// | `null_values` | strings that mean null, besides the empty string | none |
     /// | `truncated_rows` | true if a record may be too short; its missing fields are then empty | `false` |

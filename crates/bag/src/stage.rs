@@ -347,17 +347,16 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, options: &DialectOptions)
         let record = if numbers.is_empty() { &empty_record } else { records.fields() };
         match sink.push_row(&Row { header: &header, record, offset }) {
             Ok(()) => {}
+            // A wrong encoding is the fault of the whole file, so it is never skipped.
+            Err(Stop::BadRecord(_)) if record.iter().any(|field| std::str::from_utf8(field).is_err()) => {
+                return Err(csv_cause(CsvError::NotUtf8 { path: file.path.clone(), line: file.line_at(offset) }));
+            }
             Err(Stop::BadRecord(message)) if options.skips_bad_rows => {
                 skipped.add(|| format!("byte {offset}: {message}"));
             }
             Err(Stop::BadRecord(message)) => {
                 let (path, line) = (file.path.clone(), file.line_at(offset));
-                let is_text = record.iter().all(|field| std::str::from_utf8(field).is_ok());
-                return Err(csv_cause(if is_text {
-                    CsvError::Row { path, line, message: message.into() }
-                } else {
-                    CsvError::NotUtf8 { path, line }
-                }));
+                return Err(csv_cause(CsvError::Row { path, line, message: message.into() }));
             }
             stop => {
                 skipped.log(&file.path);

@@ -17,7 +17,6 @@ const WRITE_ATTEMPTS_MAX: usize = 3;
 
 /// Options for writing files.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WriteOptions {
     /// The compression of the files. By default it depends on the path: `out/*.txt.gz` means gzip, a directory means
     /// none. In Avro files the blocks are compressed, with deflate for [`Gzip`](Compression::Gzip).

@@ -60,7 +60,7 @@ pub(crate) enum NodeCommand {
     Entities(Box<entities::EntitiesOptions>),
     /// Print the results of a detached job as JSON.
     Result(jobs::ResultOptions),
-    /// Cancel the unfinished tasks of any client's job. An unfinished detached job is deleted with its results.
+    /// Cancel any client's job, and kill its running calls. An unfinished detached job is deleted with its results.
     Cancel(jobs::CancelOptions),
     /// Delete a detached job and its results. Its running tasks are cancelled.
     Forget(jobs::ForgetOptions),

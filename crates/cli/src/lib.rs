@@ -1,9 +1,6 @@
 //! The `node` command. Without a subcommand it runs one node of a cluster until Ctrl-C. Subcommands query a running
 //! cluster, or read a record that a scheduler has left.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 // Each part imports only from those below it:
 //
 //   arguments, help   the command line, which `run` parses and passes on

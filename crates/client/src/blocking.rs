@@ -29,7 +29,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The errors of a blocking client.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum BlockingError {
     /// The call was made on a tokio runtime thread, where it would block other tasks and could deadlock. Nothing was
     /// done.

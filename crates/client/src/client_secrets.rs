@@ -10,9 +10,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use starling_core::ids::NodeId;
-use starling_core::protocol::V11;
 use starling_link::Hello;
-use starling_link::question::{self, NotSpoken};
+use starling_link::question;
 use starling_runtime::mesh::{Link, Mesh, MeshError};
 
 use crate::Cluster;
@@ -61,18 +60,6 @@ impl SecretRef {
             offered.remove(&oldest);
         }
         SecretRef { node: cluster.mesh().node(), id }
-    }
-
-    /// Fails if a node of the cluster is too old to fetch secrets. Asks each node, until all have been new enough once.
-    pub fn check_support(cluster: &Cluster) -> BoxFuture<'_, Result<(), NotSpoken>> {
-        #[derive(Default)]
-        struct Support(tokio::sync::OnceCell<()>);
-
-        Box::pin(async move {
-            let support = cluster.extension(Support::default);
-            let check = || question::check_every_node_speaks(cluster.mesh(), Vec::new(), V11);
-            support.0.get_or_try_init(check).await.copied()
-        })
     }
 
     /// Parses a displayed reference.

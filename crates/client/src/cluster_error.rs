@@ -9,7 +9,6 @@ use starling_link::LinkRefusal;
 
 /// An error starting or connecting to a cluster. A failed attempt leaves nothing running.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ClusterError {
     /// The mesh could not be started or joined.
     #[error(transparent)]

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, KindId, NodeId, Term};
-use starling_core::protocol::{ClientMessage, ClientReply, V15};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, KindInfo, ToClient};
 use starling_remote::Actors;
 use starling_runtime::command::command_name;
@@ -25,8 +25,8 @@ use super::cluster_error::ClusterError;
 use super::job::{Connection, EmbeddedNodes, JobClient, NO_JOB};
 use starling_link::background::spawn;
 use starling_link::{
-    Decoding, DirectoryLink, Encoding, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_in,
-    no_leader_reason, remote_actors,
+    DirectoryLink, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_with, no_leader_reason,
+    remote_actors,
 };
 
 /// The timeout for the scheduler to open a job.
@@ -157,23 +157,18 @@ async fn no_scheduler_error(mesh: &Mesh, joined_addrs: &str, error: Option<MeshE
 struct SchedulerLink {
     peer: NodeId,
     term: Term,
-    protocol: u32,
     tx: LinkSender,
     messages: MessageReceiver<ClientReply>,
 }
 
 impl SchedulerLink {
     fn new(link: Link, term: Term) -> SchedulerLink {
-        let protocol = link.protocol();
-        let messages = MessageReceiver::new_in(Decoding::for_protocol(protocol), link.rx, term);
-        SchedulerLink { peer: link.peer, term, protocol, tx: link.tx, messages }
+        let messages = MessageReceiver::new(link.rx, term);
+        SchedulerLink { peer: link.peer, term, tx: link.tx, messages }
     }
 
-    /// Sends a message, unless the scheduler's protocol lacks it.
     async fn send(&self, message: impl Into<ClientMessage>) -> Result<(), String> {
-        let Some(message) = message.into().for_protocol(self.protocol) else { return Ok(()) };
-        let frame = frame_in(&Encoding::for_protocol(self.protocol), self.term, message);
-        let Some(frame) = frame.map_err(|error| error.to_string())? else { return Ok(()) };
+        let frame = frame_with(self.term, &message.into()).map_err(|error| error.to_string())?;
         self.tx.send(frame).await.map_err(|error| error.to_string())
     }
 
@@ -186,7 +181,7 @@ impl SchedulerLink {
         is_expected: impl Fn(KindId) -> bool,
     ) -> Result<HashSet<KindId>, String> {
         let mut accepted: HashSet<KindId> = listed.into_iter().map(|info| info.kind).collect();
-        if self.protocol >= V15 && mesh.access() != Access::Viewer {
+        if mesh.access() != Access::Viewer {
             let mut kinds = Tasks::linked().infos();
             kinds.retain(|info| is_expected(info.kind) && accepted.insert(info.kind));
             if !kinds.is_empty() {
@@ -245,9 +240,9 @@ impl JobLink {
 
     /// Serves both directions of a link until it is closed. Returns the reason, or `None` if the client is gone.
     async fn serve(&self, scheduler_link: SchedulerLink) -> Option<String> {
-        let SchedulerLink { peer, term, protocol, tx, mut messages } = scheduler_link;
+        let SchedulerLink { peer, term, tx, mut messages } = scheduler_link;
         let sender = tx.clone();
-        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term, protocol);
+        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term);
         let sending = spawn(fail_on_panic(Weak::clone(&self.client), sending.boxed()));
         let reading = async {
             loop {
@@ -356,7 +351,7 @@ async fn handle_mesh_events(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, l
             }
             MeshEvent::MemberUp(member) => leaders.on_member_up(&member),
             MeshEvent::MemberDown { node, reason } => leaders.on_member_down(node, reason),
-            MeshEvent::Refused { .. } => {}
+            MeshEvent::OutdatedLink(_) | MeshEvent::Refused { .. } => {}
         }
     }
 }

@@ -84,7 +84,6 @@ impl Cluster {
 
 /// The options of an embedded cluster.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct LocalOptions {
     /// The number of worker nodes.
     pub workers: usize,

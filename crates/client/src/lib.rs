@@ -7,9 +7,6 @@
 //!
 //! Nodes depend on this crate, never the reverse. Hidden items are for Starling's own crates.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 mod access;
 mod allocations;
 pub mod blocking;

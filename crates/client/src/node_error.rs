@@ -12,7 +12,6 @@ use starling_runtime::store::StoreStartError;
 
 /// The reasons why a node could not be started. Nothing of it is left running.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum NodeError {
     /// The mesh could not be started or joined.
     #[error(transparent)]
@@ -49,7 +48,6 @@ pub enum NodeError {
 
 /// The reasons why a data directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum DataError {
     /// A file could not be read or written.
     #[error("{}: {source}: the data directory cannot be used; choose another with --data-dir", .path.display())]

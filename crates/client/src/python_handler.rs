@@ -17,7 +17,6 @@ pub static PYTHON_INTERPRETER: OnceLock<PathBuf> = OnceLock::new();
 
 /// The handler of requests to a node's Python processes. Requests and replies are opaque outside `starling-pyhost`.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct PythonHandler(pub fn(CurrentNode, Bytes) -> BoxFuture<'static, Bytes>);
 
 inventory::collect!(PythonHandler);

@@ -15,7 +15,6 @@ type QueryFuture<'a, T> = BoxFuture<'a, Result<T, String>>;
 
 /// The handler of a JSON-encoded query from the Python package. The futures are the partitions of the query's tables.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct QueryHandler(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> QueryFuture<'static, QueryRows>);
 
 inventory::collect!(QueryHandler);
@@ -28,7 +27,6 @@ impl QueryHandler {
 }
 
 /// The result of a query.
-#[allow(clippy::exhaustive_enums)]
 pub enum QueryRows {
     /// The rows in Arrow's stream format.
     Fetched(Bytes),
@@ -50,7 +48,6 @@ pub trait StoredRows: Send + Sync {
 
 /// The partitioning that a client requests for a result.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct PartitionLayout {
     /// The columns whose hash chooses the partition of a row, if any.
     pub by: Vec<String>,

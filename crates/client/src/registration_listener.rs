@@ -7,7 +7,6 @@ use crate::node_client::{CurrentNode, NodeClient};
 /// A callback that receives the node and its thread count after each registration, before the worker gets tasks. It
 /// runs on the async runtime, and must not block.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct RegistrationListener(pub fn(CurrentNode, usize));
 
 inventory::collect!(RegistrationListener);

@@ -17,9 +17,9 @@ pub enum EncodeError {
     /// The value's `Serialize` has failed.
     #[error(transparent)]
     Postcard(#[from] postcard::Error),
-    /// The value must go by name, which some node cannot read.
-    #[error("it needs the names of its fields or variants, which nodes before 0.5.0 cannot read: upgrade all nodes")]
-    NotUpgraded,
+    /// The value must go by name, which the caller has ruled out with [`Names::Never`].
+    #[error("it needs the names of its fields or variants")]
+    NeedsNames,
     /// The value must go by name, and would be changed by that.
     #[error("it must be encoded by name, but {0}")]
     ByName(String),
@@ -42,7 +42,7 @@ pub enum DecodeError {
 /// When [`append`] encodes a value by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Names {
-    /// Some reader could not read that. A value that needs it is refused.
+    /// A value that needs names is refused.
     Never,
     /// If its type would misread postcard.
     IfNeeded,
@@ -51,13 +51,9 @@ pub enum Names {
 }
 
 impl Names {
-    /// The choice for a value that any node may read.
-    pub fn in_cluster(has_opted_in: bool) -> Names {
-        match (crate::is_upgraded(), has_opted_in) {
-            (false, _) => Names::Never,
-            (true, false) => Names::IfNeeded,
-            (true, true) => Names::Always,
-        }
+    /// The choice for a type that has or has not opted in to the encoding by name.
+    pub fn for_opt_in(has_opted_in: bool) -> Names {
+        if has_opted_in { Names::Always } else { Names::IfNeeded }
     }
 }
 
@@ -182,7 +178,7 @@ pub fn encode_list_by_name(
 
 fn naming_for(names: Names) -> Result<Naming, EncodeError> {
     match names {
-        Names::Never => Err(EncodeError::NotUpgraded),
+        Names::Never => Err(EncodeError::NeedsNames),
         Names::IfNeeded => Ok(Naming::Fallback),
         Names::Always => Ok(Naming::OptIn),
     }

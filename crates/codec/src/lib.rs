@@ -5,7 +5,7 @@
 //!
 //! - `probe`, `schema`: what a type's `Deserialize` expects. `layout`: the schema as it travels, and its comparison.
 //! - `check`: a serializer that follows the schema. `encoding`: the choice between the two encodings.
-//! - `form`: how bytes tell their encoding. `upgrade`: whether all nodes can read the new forms.
+//! - `form`: how bytes tell their encoding.
 //! - `cbor`, `unknown_fields`: encoding by name, which entities always use.
 
 pub mod cbor;
@@ -16,7 +16,6 @@ mod layout;
 pub mod probe;
 mod schema;
 mod unknown_fields;
-mod upgrade;
 
 pub use check::{Check, Place};
 pub use encoding::{
@@ -27,4 +26,3 @@ pub use erased_serde::Serialize as AnyValue;
 pub use form::{Form, Naming, layout_trailer};
 pub use schema::Schema;
 pub use unknown_fields::UnknownFields;
-pub use upgrade::{UpgradePending, is_upgraded};

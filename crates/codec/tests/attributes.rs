@@ -185,7 +185,7 @@ fn each_value_arrives_and_keeps_its_bytes_if_postcard_carries_it() {
             assert_eq!(decode::<Tree>(&encode(&tree, names).unwrap()).as_ref(), Ok(&tree), "seed {seed}");
         }
         let expected =
-            if generator.needs_names { Err(EncodeError::NotUpgraded) } else { Ok(postcard::to_stdvec(&tree).unwrap()) };
+            if generator.needs_names { Err(EncodeError::NeedsNames) } else { Ok(postcard::to_stdvec(&tree).unwrap()) };
         assert_eq!(encode(&tree, Names::Never), expected, "seed {seed}: {tree:?}");
         if let Some(Ok(item)) = encode_item(&tree).map(|bytes| postcard::from_bytes::<Tree>(&bytes)) {
             assert_eq!(item, tree, "seed {seed}");

@@ -25,7 +25,6 @@ const TARGET: &str = "starling_remote::spans";
 
 /// What a span is about.
 #[derive(Clone, Copy, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "only Starling's crates name it")]
 pub struct Subject<'a> {
     /// The name of an actor.
     pub actor: Option<&'a str>,

@@ -1,7 +1,7 @@
 //! The resources that mean more than a count: a task's cores, and a worker's devices.
 //!
-//! Both are encoded as [`Resources`], so no message has a field for them. A worker of protocol 10 has neither, and
-//! never gets a task with cores.
+//! Both are encoded as [`Resources`], so no message has a field for them. In a recording of protocol 10, a worker
+//! has neither, and never gets a task with cores.
 
 use crate::spec::{Amount, Resources};
 

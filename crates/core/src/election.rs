@@ -9,7 +9,6 @@ use crate::ids::NodeId;
 
 /// A node's reachability. Higher is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Reach {
     /// The node cannot be dialled. It only dials others.
     #[default]
@@ -24,7 +23,6 @@ pub enum Reach {
 
 /// A node's priority in the scheduler election. The highest rank is preferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Rank {
     /// True if the user has designated this node as the scheduler.
     pub pinned: bool,
@@ -36,7 +34,6 @@ pub struct Rank {
 
 /// A node's standing as a candidate for the voter set: its rank, and whether its log has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Standing {
     /// The node's id.
     pub node: NodeId,

@@ -15,7 +15,6 @@ pub const NAMED_MAX: usize = 16;
 
 /// A task's state at this moment, and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Explanation {
     /// The task.
     pub task: TaskId,
@@ -27,7 +26,6 @@ pub struct Explanation {
 
 /// An unfinished dependency of a task, or the task at the head of its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Awaited {
     /// The task.
     pub task: TaskId,
@@ -39,7 +37,6 @@ pub struct Awaited {
 
 /// A worker to which the task cannot be assigned now, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Obstacle {
     /// The worker's name.
     pub worker: String,
@@ -49,7 +46,6 @@ pub struct Obstacle {
 
 /// The reason why a worker does not get a task now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ObstacleKind {
     /// The worker is saturated.
     Full {
@@ -98,7 +94,6 @@ impl ObstacleKind {
 
 /// A task's state and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Why {
     /// The scheduler does not know the task: it was never submitted, or all clients have released it.
     Forgotten,

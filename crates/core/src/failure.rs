@@ -9,7 +9,6 @@ use crate::ids::{NodeId, TaskId};
 
 /// A task's failure as its client sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskFailure {
     /// The task that failed. If a task did not run because an input had failed, this is the input that failed first.
     pub task: TaskId,
@@ -23,7 +22,6 @@ pub struct TaskFailure {
 
 /// The reason why a task failed. User errors, lost nodes and system faults are separate variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FailureCause {
     /// The task returned an error.
     Error {
@@ -84,8 +82,21 @@ const TEXT_BYTES_MAX: usize = 8 * 1024;
 const DATA_BYTES_MAX: usize = 17 * 1024;
 /// The maximum number of sources that a failure keeps.
 const SOURCES_MAX: usize = 16;
+/// The `data` of a [`FailureCause::Raised`] that stands for the end of a process.
+const PROCESS_ENDED: &[u8] = &[5];
 
 impl FailureCause {
+    /// The failure of a task whose process died while the worker kept running. The scheduler counts it like a lost
+    /// worker, and runs the task again.
+    pub fn process_ended(message: String) -> FailureCause {
+        FailureCause::Raised { message, data: Bytes::from_static(PROCESS_ENDED) }
+    }
+
+    /// True for the failure of [`FailureCause::process_ended`].
+    pub fn is_process_ended(&self) -> bool {
+        matches!(self, FailureCause::Raised { data, .. } if data == PROCESS_ENDED)
+    }
+
     /// Truncates long strings and the source chain. A failure is sent to every client that waits for a dependent of the
     /// failed task, so its size must be bounded.
     pub fn shortened(mut self) -> FailureCause {

@@ -10,12 +10,16 @@ use starling_testing::fuzzing::{decoder, encode, generate_values, round_trip, se
 use crate::coordination::{Coordinator, FromSession, SessionId};
 use crate::directory::{ActorSpec, Directory, FromNode, NodeInfo, Placement, Restart};
 use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
-use crate::ledger::{Entry, Ledger};
-use crate::protocol::{ClientMessage, Envelope, Input, Outputs, V11, WorkerMessage, WorkerOrder};
-use crate::record::{Encoder, Header, Item, Reader};
+use crate::protocol::{
+    ClientMessage, Input, InputItem, LedgerEntry, LedgerState, Outputs, WorkerEffect, WorkerEffects, WorkerEvent,
+    WorkerMessage, WorkerOrder,
+};
+use crate::record::{Encoder, Header, Reader};
 use crate::registry::{Delta, Digest, Registry};
 use crate::spec::{Amount, TaskOptions, TaskSpec};
-use crate::wire::{Assignment, FromClient, FromWorker, InputAt, KindInfo, Priority, ToWorker, WorkerInfo};
+use crate::wire::{
+    Assignment, FromClient, FromWorker, InputAt, KindInfo, PROTOCOL_VERSION, Priority, ToWorker, WorkerInfo,
+};
 use crate::worker::{Effect, Outcome, Worker};
 use crate::{coordination, directory, scheduler, worker};
 
@@ -67,7 +71,9 @@ fn run_scheduler(bytes: &[u8], mut observe: impl FnMut(Time, &Input)) {
     let (worker_id, client_id) = (|number: u8| WorkerId(number.into()), |number: u8| ClientId(number.into()));
     for step in sequence(steps) {
         let event = match step {
-            SchedulerStep::WorkerJoins(id, info) => Input::WorkerJoined { worker: worker_id(id), info, protocol: V11 },
+            SchedulerStep::WorkerJoins(id, info) => {
+                Input::WorkerJoined { worker: worker_id(id), info, protocol: PROTOCOL_VERSION }
+            }
             SchedulerStep::Worker(id, message) => Input::FromWorker { worker: worker_id(id), message },
             SchedulerStep::WorkerLost(id) => Input::WorkerLost { worker: worker_id(id), blames_tasks: true },
             SchedulerStep::ClientJoins(id) => Input::ClientJoined { client: client_id(id) },
@@ -134,29 +140,32 @@ decoder!(
     "scheduler",
     scheduler_sessions().iter().map(|session| {
         let mut events = Vec::new();
-        run_scheduler(session, |now, input| {
-            events.extend(input.clone().into_v10().map(|event| Item::Event(now, event)))
-        });
+        run_scheduler(session, |now, input| events.push(InputItem::Input(now, input.clone())));
         record_of(&header(false), &events)
     })
 );
 
 fn recording(bytes: &[u8]) {
     for file in [bytes, &with_checksums(bytes.to_vec())] {
-        let Ok(reader) = Reader::open(file) else { continue };
-        let header = reader.header().clone();
-        let items: Vec<Item> = reader.map_while(Result::ok).collect();
+        let Some((header, items)) = read_record(file) else { continue };
         let reencoded = record_of(&header, &items);
-        assert_eq!(Reader::open(&reencoded[..]).ok().map(|reader| reader.flatten().count()), Some(items.len()));
+        assert_eq!(read_record(&reencoded).map(|(_, items)| items.len()), Some(items.len()));
     }
 }
 
-fn record_of(header: &Header, items: &[Item]) -> Vec<u8> {
+/// The header of a record, and its items up to the first error.
+fn read_record(file: &[u8]) -> Option<(Header, Vec<InputItem>)> {
+    let mut reader = Reader::open(file).ok()?;
+    let items = std::iter::from_fn(|| reader.next_input()?.ok()).collect();
+    Some((reader.header().clone(), items))
+}
+
+fn record_of(header: &Header, items: &[InputItem]) -> Vec<u8> {
     let (mut encoder, mut file) = (Encoder::new(header, u64::MAX), Vec::new());
     for item in items {
         match item {
-            Item::Event(now, event) => _ = encoder.record(*now, event),
-            Item::Ended(now, ending) => encoder.end(*now, *ending),
+            InputItem::Input(now, input) => _ = encoder.record_input(*now, input),
+            InputItem::Ended(now, ending) => encoder.end(*now, *ending),
         }
     }
     encoder.take(&mut file);
@@ -190,31 +199,34 @@ decoder!(worker_messages, "machines", worker_sessions());
 fn worker_messages(bytes: &[u8]) {
     let resources = [("gpu".to_owned(), Amount::whole(1))].into();
     let config = worker::Config { node: node(0), nthreads: 2, fetches_max: 2, fetch_bytes_max: 1 << 20, resources };
-    let (mut machine, mut effects, mut now) = (Worker::new(config), Vec::new(), 0);
-    machine.handle(Time(now), worker::Event::Registered, &mut effects);
+    let (mut machine, mut effects, mut now) = (Worker::new(config), WorkerEffects::default(), 0);
+    machine.apply(Time(now), WorkerEvent::Base(worker::Event::Registered), &mut effects);
     for step in sequence(bytes) {
         let events = match step {
-            WorkerStep::Scheduler(message) => vec![worker::Event::FromScheduler(message)],
+            WorkerStep::Scheduler(message) => vec![WorkerEvent::FromScheduler(message.into())],
             WorkerStep::End(nbytes) => {
                 let nbytes = nbytes.map(u64::from);
-                let mut oldest = std::iter::from_fn(|| (!effects.is_empty()).then(|| effects.remove(0)));
-                oldest.find_map(|effect| completion_event(effect, nbytes)).into_iter().collect()
+                let mut oldest = std::iter::from_fn(|| (!effects.0.is_empty()).then(|| effects.0.remove(0)));
+                oldest.find_map(|effect| completion_event(effect, nbytes)).map(WorkerEvent::Base).into_iter().collect()
             }
-            WorkerStep::Reconnect => vec![worker::Event::SchedulerLost, worker::Event::Registered],
+            WorkerStep::Reconnect => {
+                [worker::Event::SchedulerLost, worker::Event::Registered].map(WorkerEvent::Base).into()
+            }
             WorkerStep::Wait(units) => {
                 now += u64::from(units) * WAIT_US;
-                vec![worker::Event::Tick]
+                vec![WorkerEvent::Base(worker::Event::Tick)]
             }
         };
         for event in events {
-            machine.handle(Time(now), event, &mut effects);
+            machine.apply(Time(now), event, &mut effects);
             machine.check_invariants();
         }
     }
 }
 
 /// The event that completes this effect.
-fn completion_event(effect: Effect, nbytes: Option<u64>) -> Option<worker::Event> {
+fn completion_event(effect: WorkerEffect, nbytes: Option<u64>) -> Option<worker::Event> {
+    let WorkerEffect::Base(effect) = effect else { return None };
     Some(match effect {
         Effect::Fetch { from, tasks, .. } => {
             worker::Event::Fetched { from, outcome: tasks.into_iter().map(|task| (task, nbytes)).collect() }
@@ -293,7 +305,7 @@ decoder!(
 
 fn coordination_messages(bytes: &[u8]) {
     use coordination::{Event, LinkId};
-    let (mut machine, mut ledger) = (Coordinator::new(Time(0), 0, Default::default()), Ledger::default());
+    let (mut machine, mut ledger) = (Coordinator::new(Time(0), 0, Default::default()), LedgerState::default());
     let (mut effects, mut now) = (coordination::Effects::default(), 0);
     // A link that was replaced never gives its id to another one.
     let mut links = [LinkId(0); 256];
@@ -308,7 +320,7 @@ fn coordination_messages(bytes: &[u8]) {
             LinkStep::NodeDown(peer) => Event::NodeLeft(node(peer)),
             LinkStep::Logged => {
                 let Some(steps) = effects.to_log.take() else { continue };
-                ledger.apply(Entry::Coordinate(Arc::new(steps)));
+                ledger.apply(LedgerEntry::Coordinate(Arc::new(steps)));
                 Event::Logged
             }
             LinkStep::Wait(units) => {
@@ -405,16 +417,16 @@ fn registry_messages(bytes: &[u8]) {
 }
 
 decoder!(ledger_entries, "machines", {
-    let steps = generate_values().into_iter().map(|step| Entry::Coordinate(Arc::new(vec![step])));
-    let open = Entry::Coordinate(Arc::new(vec![coordination::Step::Open(SessionId(0))]));
+    let steps = generate_values().into_iter().map(|step| LedgerEntry::Coordinate(Arc::new(vec![step])));
+    let open = LedgerEntry::Coordinate(Arc::new(vec![coordination::Step::Open(SessionId(0))]));
     sessions(
-        &[Entry::Founded(Term(1)), open, Entry::JobsBelow(JobId(1))],
+        &[LedgerEntry::Founded(Term(1)), open, LedgerEntry::JobsBelow(JobId(1))],
         &steps.chain(generate_values()).collect::<Vec<_>>(),
     )
 });
 
 fn ledger_entries(bytes: &[u8]) {
-    let mut ledger = Ledger::default();
+    let mut ledger = LedgerState::default();
     sequence(bytes).for_each(|entry| ledger.apply(entry));
     assert_eq!(round_trip(&encode(&ledger)), Some(ledger));
 }

@@ -15,7 +15,6 @@ use crate::spec::{TaskOptions, TaskSpec};
 
 /// The reason why tasks do not form a graph.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum GraphError {
     /// Two tasks have the same key.
     #[error("the key {key} names two tasks: give each task a key of its own")]
@@ -84,7 +83,6 @@ struct GraphNode {
 
 /// An input of a graph's task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(clippy::exhaustive_enums)]
 pub enum GraphInput {
     /// The output of the graph's task with this key.
     Key(String),
@@ -94,7 +92,6 @@ pub enum GraphInput {
 
 /// A view of one task of a graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct GraphTask<'a> {
     /// The task's key.
     pub key: &'a str,
@@ -106,7 +103,6 @@ pub struct GraphTask<'a> {
 
 /// A checked graph whose tasks are numbered.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Lowered {
     /// The tasks with dense indices, each one after its inputs.
     pub tasks: Vec<TaskSpec>,

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 /// A moment, in microseconds since an origin that the caller chose. Only differences between two times have a meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Time(pub u64);
 
 impl Time {
@@ -19,7 +18,6 @@ impl Time {
 
 /// A node of the mesh: its ed25519 public key, which the transport has authenticated.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct NodeId(pub [u8; 32]);
 
 impl NodeId {
@@ -57,7 +55,6 @@ impl fmt::Debug for NodeId {
 /// One registration of a worker at the scheduler. A worker that comes back gets a new id, so that late messages of its
 /// earlier registration are recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerId(pub u32);
 
 impl WorkerId {
@@ -76,12 +73,10 @@ impl WorkerId {
 
 /// One connection of a client to the scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ClientId(pub u32);
 
 /// A job: the tasks that one client submitted under one name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct JobId(pub u32);
 
 /// A task: its job and its index in that job. The client numbers its tasks from 0, without gaps.
@@ -150,7 +145,6 @@ impl fmt::Debug for TaskId {
 /// A function that tasks run, named by a hash of its path, signature and version. The hash is the same in every build
 /// of the same source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct KindId(pub u64);
 
 impl fmt::Debug for KindId {
@@ -161,7 +155,6 @@ impl fmt::Debug for KindId {
 
 /// The scheduler's election term. A message with an older term comes from a deposed scheduler.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Term(pub u64);
 
 impl Term {
@@ -188,7 +181,6 @@ impl Term {
 /// The number of one attempt of a task. A message with another attempt than the current one is late or duplicated, and
 /// is ignored. A scheduler counts from [`Attempt::first_of`] its term, so that no two terms issue the same number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Attempt(pub u32);
 
 impl Attempt {

@@ -20,7 +20,6 @@ pub const LABEL_BYTES_MAX: usize = 200;
 
 /// A name for tasks of one function.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Label {
     /// The function that the tasks run.
     pub function: KindId,

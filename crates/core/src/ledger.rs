@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::coordination::{Coordination, Step};
+use crate::coordination::Coordination;
 use crate::directory::ActorSpec;
 use crate::ids::{JobId, Term};
 use crate::label::Label;
@@ -22,31 +22,8 @@ pub const ENTRY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum number of names under which outputs are kept.
 pub const KEPT_MAX: usize = 10_000;
 
-/// One change of the ledger.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
-pub enum Entry {
-    /// The cluster was founded. Its terms start after this one.
-    Founded(Term),
-    /// Job ids below this one may be in use.
-    JobsBelow(JobId),
-    /// Tasks are kept. They replace what was kept under the same name.
-    Keep(Arc<KeptEntry>),
-    /// Tasks are no longer kept under this name.
-    Forget(KeptName),
-    /// The coordination takes these steps, in this order.
-    Coordinate(Arc<Vec<Step>>),
-    /// An actor is spawned. It replaces an actor of the same name.
-    Actor(Arc<ActorSpec>),
-    /// The spawned actor of this name is removed.
-    ForgetActor(String),
-    /// Persisted tasks have these labels. Without effect if their job is not kept under the name any more.
-    Label(Arc<KeptLabels>),
-}
-
 /// Tasks that the cluster computes without a client and whose outputs it keeps: a detached job or a data set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct KeptEntry {
     /// The name that the outputs are kept under.
     pub name: KeptName,
@@ -64,7 +41,6 @@ pub struct KeptEntry {
 
 /// The labels of tasks that are kept under one name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct KeptLabels {
     /// The name that the tasks' outputs are kept under.
     pub name: KeptName,
@@ -76,13 +52,8 @@ pub struct KeptLabels {
     pub tasks: Vec<(u32, u32)>,
 }
 
-/// Another name of [`KeptEntry`], for programs that use it.
-#[deprecated(note = "use `KeptEntry`")]
-pub type Kept = KeptEntry;
-
-/// The state that all voters share.
+/// The first part of [`LedgerState`](crate::protocol::LedgerState), which is all that a snapshot of protocol 10 has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Ledger {
     /// The cluster's terms start after this one. It is the default term if the founding is not recorded.
     pub terms_after: Term,
@@ -107,41 +78,13 @@ pub(crate) fn read_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + D
     Ok(T::deserialize(bytes).unwrap_or_default())
 }
 
-impl Ledger {
-    /// Applies one entry.
-    pub fn apply(&mut self, entry: Entry) {
-        match entry {
-            Entry::Founded(term) => {
-                self.terms_after = term;
-                Arc::make_mut(&mut self.coordination).number_from(term.0);
-            }
-            Entry::JobsBelow(job) => self.jobs_below = job,
-            Entry::Keep(persisted_entry) => {
-                self.labels.remove(&persisted_entry.name);
-                self.kept.insert(persisted_entry.name.clone(), persisted_entry);
-            }
-            Entry::Forget(name) => {
-                self.labels.remove(&name);
-                self.kept.remove(&name);
-            }
-            Entry::Coordinate(steps) => Arc::make_mut(&mut self.coordination).apply(&steps),
-            Entry::Actor(spec) => drop(self.actors.insert(spec.name.clone(), spec)),
-            Entry::ForgetActor(name) => drop(self.actors.remove(&name)),
-            Entry::Label(labels) => {
-                if self.kept.get(&labels.name).is_some_and(|kept| kept.job == labels.job) {
-                    self.labels.insert(labels.name.clone(), labels);
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::ids::KindId;
+    use crate::protocol::{LedgerEntry, LedgerState};
 
-    fn kept(name: KeptName, label: &str) -> Entry {
+    fn kept(name: KeptName, label: &str) -> LedgerEntry {
         let kept = KeptEntry {
             name,
             job: JobId(7),
@@ -150,40 +93,40 @@ mod tests {
             values: Vec::new(),
             wanted: vec![0],
         };
-        Entry::Keep(Arc::new(kept))
+        LedgerEntry::Keep(Arc::new(kept))
     }
 
     #[test]
     fn keep_replaces_the_entry_of_the_same_name() {
-        let mut ledger = Ledger::default();
+        let mut ledger = LedgerState::default();
         let [job, set] = [KeptName::Job(JobId(7)), KeptName::DataSet("a".to_owned())];
         for entry in [kept(job.clone(), "x"), kept(set.clone(), "y"), kept(set.clone(), "z")] {
             ledger.apply(entry);
         }
         assert_eq!(ledger.kept.values().map(|kept| kept.label.as_str()).collect::<Vec<_>>(), ["x", "z"]);
-        ledger.apply(Entry::Forget(set));
-        ledger.apply(Entry::JobsBelow(JobId(40)));
+        ledger.apply(LedgerEntry::Forget(set));
+        ledger.apply(LedgerEntry::JobsBelow(JobId(40)));
         assert_eq!(ledger.kept.keys().collect::<Vec<_>>(), [&job]);
         let bytes = postcard::to_stdvec(&ledger).unwrap();
-        assert_eq!(postcard::from_bytes::<Ledger>(&bytes).unwrap(), ledger);
+        assert_eq!(postcard::from_bytes::<LedgerState>(&bytes).unwrap(), ledger);
     }
 
-    fn labels(job: u32) -> Entry {
+    fn labels(job: u32) -> LedgerEntry {
         let labels = vec![Label { function: KindId(1), text: "load".to_owned() }];
         let name = KeptName::DataSet("a".to_owned());
-        Entry::Label(Arc::new(KeptLabels { name, job: JobId(job), labels, tasks: vec![(0, 0)] }))
+        LedgerEntry::Label(Arc::new(KeptLabels { name, job: JobId(job), labels, tasks: vec![(0, 0)] }))
     }
 
-    fn ledger_of(entries: Vec<Entry>) -> Ledger {
-        let mut ledger = Ledger::default();
+    fn ledger_of(entries: Vec<LedgerEntry>) -> Ledger {
+        let mut ledger = LedgerState::default();
         entries.into_iter().for_each(|entry| ledger.apply(entry));
-        ledger
+        Ledger::clone(&ledger)
     }
 
     #[test]
     fn labels_are_removed_with_their_tasks() {
         let set = KeptName::DataSet("a".to_owned());
-        let ledger = ledger_of(vec![kept(set.clone(), "x"), labels(7), Entry::Forget(set)]);
+        let ledger = ledger_of(vec![kept(set.clone(), "x"), labels(7), LedgerEntry::Forget(set)]);
         assert_eq!(ledger, Ledger::default());
     }
 

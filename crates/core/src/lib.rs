@@ -6,11 +6,11 @@
 //! `Cargo.toml` enforce that.
 //!
 //! - [`ids`]: the typed ids of everything that crosses a boundary.
-//! - [`spec`]: the description of a task ([`spec::TaskSpec`]); `allocation`: its cores and devices.
+//! - [`spec`]: the description of a task ([`spec::TaskSpec`]); [`allocation`]: its cores and devices.
 //! - [`graph`]: a keyed task graph and its validation; [`order`]: static task ordering.
 //! - [`label`]: display names for tasks.
-//! - [`wire`]: the released messages between client, scheduler and worker, and the protocol version; [`protocol`]: the
-//!   envelopes that add later messages.
+//! - [`wire`]: the base messages between client, scheduler and worker, and the protocol version; [`protocol`]: the
+//!   envelopes that carry them and the later messages.
 //! - [`failure`]: task errors; [`explain`]: why a task is not running.
 //! - [`task_state`]: the states of a task; [`task_stream`]: completed tasks, with worker and time.
 //! - [`ledger`]: the replicated state that survives a failover; [`election`]: the choice of voters and leader.
@@ -23,10 +23,6 @@
 //! - [`query`]: introspection of workers, tasks and outputs; [`vitals`]: worker metrics.
 //! - [`fixed`]: deterministic hash maps.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
-#[doc(hidden)]
 pub mod allocation;
 pub mod coordination;
 pub mod directory;
@@ -49,7 +45,6 @@ pub mod scaling;
 pub mod scheduler;
 pub mod share;
 pub mod spec;
-#[doc(hidden)]
 pub mod splitmix;
 pub mod task_state;
 pub mod task_stream;

@@ -14,7 +14,6 @@ pub const REPORT_MAX: usize = 64 * 1024;
 /// A query of the scheduler's state. Long results are paginated at [`REPORT_MAX`] entries; the last entry of one page
 /// is the `after` of the next query. If a job is given, only its tasks count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Query {
     /// Asks for the outputs that a worker holds. Answered by [`Report::Outputs`].
     HasWhat {
@@ -69,7 +68,6 @@ pub enum Query {
 
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Report {
     /// Outputs with their sizes in bytes, ordered by task.
     Outputs {
@@ -102,7 +100,6 @@ pub enum Report {
 
 /// The number of tasks of one function in one job, by state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct FunctionProgress {
     /// The job.
     pub job: JobId,
@@ -116,7 +113,6 @@ pub struct FunctionProgress {
 
 /// The tasks of a job and their inputs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct JobGraph {
     /// The tasks, or one node for each function if there are too many tasks.
     pub nodes: Vec<GraphNode>,
@@ -126,7 +122,6 @@ pub struct JobGraph {
 
 /// A task, or all tasks of one function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct GraphNode {
     /// The function's name.
     pub name: String,
@@ -138,7 +133,6 @@ pub struct GraphNode {
 
 /// The number and size of one function's outputs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct NbytesOf {
     /// The function's name; empty for values that clients have scattered.
     pub name: String,
@@ -150,7 +144,6 @@ pub struct NbytesOf {
 
 /// A worker as the scheduler knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerReport {
     /// The worker's id.
     pub worker: WorkerId,

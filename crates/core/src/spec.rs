@@ -14,7 +14,6 @@ use crate::ids::{KindId, TaskId};
 
 /// One task as its client describes it. The scheduler does not read the payload, which holds the encoded arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskSpec {
     /// The task's id, with the next free index of its job.
     pub task: TaskId,
@@ -31,7 +30,6 @@ pub struct TaskSpec {
 
 /// A task's priority, retries, limits and requirements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskOptions {
     /// Tasks with a higher priority run first, whenever they were submitted.
     pub priority: i32,
@@ -68,7 +66,6 @@ impl Default for TaskOptions {
 /// The shuffle partition (*part*) that a task reads from each of its partitioned inputs. If an input is on another
 /// worker, only this part is fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct PartOf {
     /// The number of the part, below `of`.
     pub index: u32,
@@ -109,7 +106,6 @@ pub const NAME_BYTES_MAX: usize = 256;
 
 /// The resources and workers that a task needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Requirements {
     /// The amounts of the worker's resources that the task uses while it runs. An amount of 0 names a *capability*,
     /// such as a version of Python: the worker has to have the resource, in any amount.
@@ -149,7 +145,6 @@ pub type Resources = BTreeMap<String, Amount>;
 
 /// An amount of a resource, in thousandths, so that amounts add up without rounding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Amount(pub u64);
 
 impl Amount {

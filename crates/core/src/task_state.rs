@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// A task's state, without its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum TaskState {
     /// The task is known, but neither computed nor needed now.
     Released,

@@ -8,7 +8,6 @@ use crate::ids::{Attempt, KindId, TaskId, Term, Time, WorkerId};
 
 /// The outcome of one attempt of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum TaskOutcome {
     /// The task has its output.
     Finished,
@@ -20,7 +19,6 @@ pub enum TaskOutcome {
 
 /// One attempt of a task whose end a worker has reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskRecord {
     /// The task.
     pub task: TaskId,
@@ -43,7 +41,6 @@ pub struct TaskRecord {
 
 /// A worker that a page of the task stream names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct StreamWorker {
     /// The worker's id.
     pub worker: WorkerId,
@@ -55,7 +52,6 @@ pub struct StreamWorker {
 
 /// The message of a recorded task that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct StreamFailure {
     /// The number of the task's record.
     pub number: u64,
@@ -66,7 +62,6 @@ pub struct StreamFailure {
 /// One page of the scheduler's records of ended tasks. The records are numbered in the order in which the scheduler
 /// learned of the ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct StreamPage {
     /// The scheduler's term. A scheduler of another term restarts the count of records, and by another clock.
     pub term: Term,
@@ -91,7 +86,6 @@ pub struct StreamPage {
 
 /// The tasks of all clients that ended during a recording.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskStream {
     /// The tasks, in the order in which the scheduler learned of their completion.
     pub records: Vec<TaskRecord>,

@@ -6,7 +6,6 @@ use crate::ids::NodeId;
 
 /// The metrics that a worker reports about its process, tasks, transfers and disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerVitals {
     /// The worker's node.
     pub node: NodeId,

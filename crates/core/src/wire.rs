@@ -4,8 +4,8 @@
 //! as they are when they do not. The machines ignore or refuse a message that they did not expect, and never assert on
 //! one.
 //!
-//! These types are public API, so they get no new variants. Since protocol 11, links carry them inside envelopes, which
-//! add the newer messages.
+//! Links carry these base messages inside [envelopes](crate::protocol), which add the later ones. Their layouts are on
+//! the wire and in recordings, so no variant may be removed or moved, even if it is no longer sent.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::task_stream::StreamPage;
 
 /// The version of the messages between nodes. A node also speaks the version before, with a peer that is not upgraded
 /// yet. Nodes that are further apart refuse each other at admission.
-pub const PROTOCOL_VERSION: u32 = 15;
+pub const PROTOCOL_VERSION: u32 = 16;
 
 /// The largest encoded result, in bytes, that is sent with the task's completion. Larger results are fetched from their
 /// worker.
@@ -36,7 +36,6 @@ pub const INVENTORY_MAX: usize = 16 * 1024;
 
 /// A function that a binary contains.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct KindInfo {
     /// The function's id: a hash of its path, signature and version.
     pub kind: KindId,
@@ -48,7 +47,6 @@ pub struct KindInfo {
 
 /// The description that a worker gives when it registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerInfo {
     /// The node that the worker runs on.
     pub node: NodeId,
@@ -66,7 +64,6 @@ pub struct WorkerInfo {
 
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FromClient {
     /// Opens a job. Answered by [`ToClient::JobOpened`].
     OpenJob {
@@ -87,9 +84,6 @@ pub enum FromClient {
         tasks: Vec<TaskSpec>,
     },
     /// Reports values that the client has put on workers. They count as outputs that the client wants.
-    ///
-    /// Without any values, it announces that this client may be able to resend its values when the scheduler requests
-    /// them with [`ToClient::Recomputing`].
     Scattered {
         /// The values' job.
         job: JobId,
@@ -263,7 +257,6 @@ pub enum FromClient {
 
 /// A message from the scheduler to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ToClient {
     /// Introduces a worker that outputs may be fetched from. Sent before the first message that names its id.
     Worker {
@@ -327,7 +320,8 @@ pub enum ToClient {
         /// For each task its holders and the output's size in bytes.
         holders: Vec<(TaskId, Vec<WorkerId>, u64)>,
     },
-    /// The answer to [`FromClient::Explain`].
+    /// The answer to [`FromClient::Explain`]. The scheduler sends it as
+    /// [`ClientReply::Explained`](crate::protocol::ClientReply::Explained).
     Explained {
         /// The token of the request.
         token: u64,
@@ -375,7 +369,6 @@ pub enum ToClient {
 
 /// The name of outputs that are kept without a client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum KeptName {
     /// A detached job.
     Job(JobId),
@@ -394,7 +387,6 @@ impl fmt::Display for KeptName {
 
 /// Outputs that are kept together, and their number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct KeptSet {
     /// The name that the outputs are kept under.
     pub name: KeptName,
@@ -404,7 +396,6 @@ pub struct KeptSet {
 
 /// A summary of a job for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct JobSummary {
     /// The job's id.
     pub job: JobId,
@@ -434,7 +425,6 @@ pub struct JobSummary {
 
 /// The location of a finished output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ResultAt {
     /// The encoded output itself.
     Inline(Bytes),
@@ -463,7 +453,6 @@ impl ResultAt {
 
 /// The reason why a submission was rejected. The scheduler keeps nothing of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum SubmitError {
     /// The job is not open, or belongs to another client.
     #[error("job {0:?} is not open: connect again")]
@@ -498,7 +487,6 @@ pub enum SubmitError {
 
 /// A message from the scheduler to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ToWorker {
     /// Introduces another worker that inputs may be fetched from. Sent before the first message that names its id.
     Worker {
@@ -555,7 +543,6 @@ pub enum ToWorker {
 
 /// An output that a worker lists in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ListedOutput {
     /// The task whose output it is.
     pub task: TaskId,
@@ -565,7 +552,6 @@ pub struct ListedOutput {
 
 /// A task that the scheduler has given to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Assignment {
     /// The task.
     pub task: TaskId,
@@ -595,7 +581,6 @@ pub struct Assignment {
 /// An input and its holders at the time of the assignment. They are a hint, as outputs may move. If the task was sent
 /// ahead of its inputs, the worker itself is named as the holder of an input that it computes first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct InputAt {
     /// The task whose output it is.
     pub task: TaskId,
@@ -610,7 +595,6 @@ pub struct InputAt {
 /// The order in which a job's tasks run, lowest first: by user priority, then by submission, then by position in the
 /// submission. Between jobs only the user priority counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Priority {
     /// The user's priority, negated.
     pub user: i32,
@@ -622,7 +606,6 @@ pub struct Priority {
 
 /// One chunk of the outputs and running tasks that a worker has from before it registered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Inventory {
     /// The outputs in the worker's store: task, attempt and size in bytes.
     pub outputs: Vec<(TaskId, Attempt, u64)>,
@@ -634,7 +617,6 @@ pub struct Inventory {
 
 /// A task that a worker started for an earlier scheduler, or over an earlier connection, and still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct StillRunning {
     /// The task.
     pub task: TaskId,
@@ -646,7 +628,6 @@ pub struct StillRunning {
 
 /// A message from a worker to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FromWorker {
     /// Reports the outputs and tasks that the worker already has, in chunks of at most [`INVENTORY_MAX`] entries. Sent
     /// first after registering. The scheduler frees outputs and cancels tasks that nobody turns out to need.
@@ -733,9 +714,8 @@ pub enum FromWorker {
     },
 }
 
-/// The workers on which a [pinned](FromWorker::pin) output can be used.
+/// The workers on which a [pinned](crate::protocol::WorkerMessage::Pin) output can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PinKind {
     /// Only its own, so its dependents run there.
     Local,
@@ -745,7 +725,6 @@ pub enum PinKind {
 
 /// The state of a worker's memory and threads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerStatus {
     /// True if the worker is short of memory, and so neither starts tasks nor accepts data.
     pub paused: bool,

@@ -125,7 +125,7 @@ impl<E: Durable> Context<E> {
     ///
     /// # Errors
     /// Nothing is posted if the message has more than 256 KiB, if this handler's posts would have more than 512 KiB, while
-    /// the cluster has a million undelivered posts and dead letters, or until all its nodes speak protocol 12.
+    /// the cluster has a million undelivered posts and dead letters.
     pub fn post<T: Durable + Accepts<M>, M: Serialize>(
         &mut self,
         receiver: &EntityRef<T>,

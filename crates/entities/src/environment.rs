@@ -24,8 +24,6 @@ pub trait Environment: Send + Sync + 'static {
     fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
     /// Opens a connection, which the leader passes to [`serve_admin`](crate::embed::EntityService::serve_admin).
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
-    /// Fails, with the reason, unless all running nodes and these others speak the protocol.
-    fn check_protocol(&self, protocol: u32, others: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>>;
     /// What the network knows about a node that has no session with the leader.
     fn presence(&self, _node: NodeId) -> Presence {
         Presence::Ended
@@ -45,7 +43,6 @@ pub enum Presence {
 }
 
 /// An ordered, reliable stream of frames in both directions. Dropping it closes it.
-#[allow(clippy::exhaustive_structs)]
 pub struct Connection {
     /// Sends frames, and fails once the connection is closed.
     pub sink: Pin<Box<dyn Sink<Bytes, Error = ()> + Send>>,
@@ -57,7 +54,6 @@ pub struct Connection {
 
 /// The reason why entities cannot use the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ConnectError {
     /// It lasts until an operator acts, so calls fail at once.
     Unsupported(String),

@@ -84,13 +84,4 @@ impl EntityError {
         use EntityError::{Closed, Deadline, Interrupted, Reply, Uncertain, Undelivered};
         matches!(self, Deadline { .. } | Reply(_) | Uncertain(_) | Undelivered { .. } | Closed | Interrupted(_))
     }
-
-    /// The nearest error that protocol 11 has.
-    pub(crate) fn into_v11(self) -> EntityError {
-        match self {
-            EntityError::TimedOut { .. } | EntityError::Crashed(_) => EntityError::Panicked(self.to_string()),
-            EntityError::Interrupted(_) => EntityError::Uncertain(self.to_string()),
-            error => error,
-        }
-    }
 }

@@ -17,9 +17,6 @@
 //! - `wire`, `outbox`, `codec`: the messages.
 //! - `environment`: the network, the clock and the executors, which the node or the simulator provides.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 mod admin;
 mod clock;
 mod codec;

@@ -28,7 +28,7 @@ const ROW_OVERHEAD_BYTES: usize = 128;
 /// The keys of all inboxes are between these two, and so are those of all dead letters.
 pub(crate) const INBOXES: (&[u8], &[u8]) = (b"m", b"n");
 pub(crate) const DEAD_LETTERS: (&[u8], &[u8]) = (b"d", b"e");
-/// The key of the counts. It is first written when all nodes speak protocol 12.
+/// The key of the counts.
 pub(crate) const COUNTS_KEY: &[u8] = b"\0mail";
 
 /// Something that an entity can handle later.
@@ -54,7 +54,7 @@ pub(crate) struct Post {
     pub(crate) content: Content,
     /// The latest epoch when it was stored. An owner of a later one may not be the first to try it.
     pub(crate) stored_in: Epoch,
-    /// `None` if a leader of protocol 12 has stored or sent the post. Such a node ignores what follows the other fields.
+    /// `None` if a leader of protocol 12 has stored the post. It is encoded after the other fields.
     #[serde(skip)]
     pub(crate) origin: Option<Origin>,
 }

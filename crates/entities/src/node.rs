@@ -140,7 +140,7 @@ impl EntityNode {
         }));
     }
 
-    /// The cluster's time. A leader of protocol 12 does not send it.
+    /// The cluster's time.
     pub(crate) fn now_ms(&self) -> u64 {
         self.clock.now_ms().unwrap_or_else(|| self.environment.now_ms())
     }
@@ -178,7 +178,6 @@ impl EntityNode {
 }
 
 /// The settings of an [`EntityService`].
-#[allow(clippy::exhaustive_structs)]
 pub struct ServiceConfig {
     /// The entity types of the program.
     pub types: Vec<&'static EntityType>,

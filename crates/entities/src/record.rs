@@ -35,7 +35,7 @@ pub(crate) struct Record {
     pub(crate) state: Option<(u32, Bytes)>,
     pub(crate) reminders: Vec<Reminder>,
     pub(crate) receipts: Receipts,
-    /// They follow the other fields, where a node of protocol 11 ignores them.
+    /// They follow the other fields. Records that were stored by protocol 11 lack them.
     #[serde(skip)]
     pub(crate) suspicions: Suspicions,
     #[serde(skip)]
@@ -45,7 +45,7 @@ pub(crate) struct Record {
     pub(crate) unknown_fields: UnknownFields,
 }
 
-/// The parts of a record that follow its suspicions, where a node of protocol 12 ignores them.
+/// The parts of a record that follow its suspicions. Records that were stored by protocol 12 lack them.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Additions {
     /// For each mark of the suspicions, the processes that are not known to have ended.

@@ -37,7 +37,6 @@ pub struct EntityType {
 }
 
 /// An entity type that is linked into the program.
-#[allow(clippy::exhaustive_structs)]
 pub struct Registration(pub &'static EntityType);
 
 inventory::collect!(Registration);

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use parking_lot::{Mutex, RwLock};
-use starling_core::protocol::{V12, V13};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -110,19 +109,11 @@ impl Session {
         self.outbox.lock().iter().for_each(|outbox| outbox.close());
     }
 
-    /// Returns whether all nodes are known to speak protocol 12.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        *self.mail.lock() != MailState::Unsupported
-    }
-
     /// Fails unless the cluster takes posts.
     pub(crate) fn check_mail(&self) -> Result<(), EntityError> {
         match *self.mail.lock() {
-            MailState::Open => Ok(()),
+            MailState::Open | MailState::Unsupported => Ok(()),
             MailState::Full => Err(EntityError::Full),
-            MailState::Unsupported => {
-                Err(EntityError::Unsupported("posts need protocol 12: upgrade all nodes".to_owned()))
-            }
         }
     }
 
@@ -175,10 +166,7 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     let hosted_types = node.types.iter().filter(|_| node.is_host);
     let types = hosted_types.map(|definition| (definition.name.to_owned(), definition.version())).collect();
     outbox.push(&ToCoordinator::Join(Join { types, claims: node.host.claims() }));
-    match connection.protocol >= V13 {
-        true => outbox.push(&ToCoordinator::Process(node.router.sender)),
-        false => *session.roster.write() = Arc::default(),
-    }
+    outbox.push(&ToCoordinator::Process(node.router.sender));
     *session.outbox.lock() = Some(Arc::clone(&outbox));
     if session.is_leaving.load(Ordering::SeqCst) {
         outbox.push(&ToCoordinator::Leave);
@@ -189,7 +177,7 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
         tokio::select! {
             biased;
             _ = receiver.run(connection.stream) => {}
-            () = ping(node, &outbox, receiver.started, node.is_host && connection.protocol >= V12) => {}
+            () = ping(node, &outbox, receiver.started) => {}
             _ = node.host.committer.run(node, &outbox, done) => {}
             () = node.topics.announce(&outbox, &receiver.subscribed) => {}
         }
@@ -204,13 +192,13 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     session.clock_skews.lock().clear();
     host::release_all(node, |definition| definition.is_durable());
     node.host.committer.clear();
-    *session.mail.lock() = MailState::Unsupported;
+    *session.mail.lock() = MailState::default();
 }
 
-async fn ping(node: &EntityNode, outbox: &Outbox, started: Instant, reports_loads: bool) {
+async fn ping(node: &EntityNode, outbox: &Outbox, started: Instant) {
     for count in (0..PINGS_PER_REPORT).cycle() {
         outbox.push(&ToCoordinator::Ping { sent_us: started.elapsed().as_micros() as u64 });
-        if reports_loads && count == 0 {
+        if node.is_host && count == 0 {
             outbox.push(&ToCoordinator::Loads(node.host.loads()));
         }
         sleep(PING_INTERVAL).await;
@@ -258,7 +246,7 @@ impl Receiver<'_> {
                             .send_replace(self.started.checked_add(Duration::from_micros(sent_us) + LEASE)?);
                     }
                     FromCoordinator::BatchDone(done) => self.batches_done.try_send((done, Vec::new())).ok()?,
-                    FromCoordinator::MailBatchDone(done, pages) => self.batches_done.try_send((done, pages)).ok()?,
+                    FromCoordinator::MailBatchDone(..) => return None,
                     FromCoordinator::MailBatchDoneWithOrigins(done, mut pages, origins) => {
                         for ((_, post), origin) in pages.iter_mut().flat_map(|page| &mut page.posts).zip(origins) {
                             post.origin = origin;

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, SinkExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
-use starling_core::ledger::Entry;
+use starling_core::protocol::LedgerEntry;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_quorum::{Quorum, QuorumConfig, Transport, TransportError};
 use tokio::time::{Instant, sleep};
@@ -57,7 +57,7 @@ impl TestEntities {
         let config = QuorumConfig { table: Some(Arc::new(RedbStorage::in_memory())), ..QuorumConfig::new(NODE) };
         let quorum = Quorum::start(config, Arc::new(NoPeers)).await.expect("a quorum in memory starts");
         quorum.bootstrap().await.expect("the only voter is elected");
-        quorum.propose(Entry::Founded(Term::before_founding(1, 0))).await.expect("the only voter commits");
+        quorum.propose(LedgerEntry::Founded(Term::before_founding(1, 0))).await.expect("the only voter commits");
         let config = ServiceConfig { quorum: Some(quorum.clone()), ..ServiceConfig::new(EntityType::linked()) };
         let service = EntityService::start(Box::new(Arc::clone(&loopback)), config);
         service.entities().node.clock.use_wall_clock();
@@ -228,9 +228,5 @@ impl Environment for Arc<Loopback> {
 
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
         self.open(EntityService::serve_admin)
-    }
-
-    fn check_protocol(&self, _: u32, _: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
-        ready(Ok(())).boxed()
     }
 }

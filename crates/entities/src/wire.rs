@@ -34,7 +34,7 @@ pub(crate) enum ToHost<'a> {
         topic: &'a str,
         payload: Bytes,
     },
-    /// Gives the trace context of the next request. Since protocol 15.
+    /// Gives the trace context of the next request.
     Trace(W3cContext),
 }
 
@@ -113,15 +113,15 @@ pub(crate) enum ToCoordinator {
     Subscribe(Bytes),
     /// The node has applied the topic filters of this version.
     FiltersSeen(u64),
-    /// A batch with mail, which [`FromCoordinator::MailBatchDone`] answers. Since protocol 12.
+    /// A batch with mail, which [`FromCoordinator::MailBatchDoneWithOrigins`] answers.
     MailBatch(Batch, BatchMail),
-    /// The load of each type of the [`Join`]. Since protocol 12.
+    /// The load of each type of the [`Join`].
     Loads(Vec<EntityLoad>),
-    /// The number of the node's process, right after the [`Join`]. Since protocol 13, as are the following.
+    /// The number of the node's process, right after the [`Join`].
     Process(u64),
     Clock(ClockReport),
     Handover(Handover),
-    /// All calls that the node has sent before [`FromCoordinator::HoldCalls`] are answered. Since protocol 15.
+    /// All calls that the node has sent before [`FromCoordinator::HoldCalls`] are answered.
     CallsAnswered,
 }
 
@@ -198,9 +198,9 @@ pub(crate) struct InboxPage {
 /// Whether a cluster takes posts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MailState {
-    /// A node may speak protocol 11.
-    #[default]
+    /// A leader of 0.5.0 has this state until it has asked all nodes for their protocols. It accepts posts meanwhile.
     Unsupported,
+    #[default]
     Open,
     Full,
 }
@@ -250,12 +250,12 @@ pub(crate) enum FromCoordinator {
         entity: EntityId,
         now_ms: u64,
     },
-    /// Has the pages of the first reads. The host repeats the others. Since protocol 12, as are the following.
+    /// Never sent. It keeps the indices of the following variants.
     MailBatchDone(BatchDone, Vec<InboxPage>),
     /// The entity has posts.
     Mail(EntityId),
     MailState(MailState),
-    /// Has the origin of each post of the pages, too. Since protocol 13, as are the following.
+    /// Has the pages of the first reads, and the origin of each of their posts. The host repeats the other reads.
     MailBatchDoneWithOrigins(BatchDone, Vec<InboxPage>, Vec<Option<Origin>>),
     /// The cluster's time after the ping of `ping_us`. `sent_us` is by the coordinator's monotonic clock.
     Clock {
@@ -267,8 +267,7 @@ pub(crate) enum FromCoordinator {
     Roster(Roster),
     /// The shard that the next routes give to the node in this epoch is borrowed.
     Loan(Epoch, Loan),
-    /// Whether the node should hold back the calls that no handler makes, since the leader is about to stop. Since
-    /// protocol 15.
+    /// Whether the node should hold back the calls that no handler makes, since the leader is about to stop.
     HoldCalls(bool),
 }
 

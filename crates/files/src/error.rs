@@ -7,7 +7,6 @@ use starling_runtime::task::ClientError;
 
 /// An error from listing, reading or copying files. No file was changed, unless the variant documents otherwise.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FilesError {
     /// A file or directory could not be read or written.
     #[error("{path}: {source}")]

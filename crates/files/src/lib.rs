@@ -14,9 +14,6 @@
 //!
 //! Hidden items are for Starling's own crates.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 #[cfg(feature = "object-store")]
 #[doc(hidden)]
 pub mod blobs;

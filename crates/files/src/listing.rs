@@ -9,7 +9,6 @@ use super::error::FilesError;
 
 /// A file on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct FileEntry {
     /// Its absolute path.
     pub path: String,
@@ -21,7 +20,6 @@ pub struct FileEntry {
 
 /// The files of one node under a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Found {
     /// There is no such file, or none that matches.
     Nothing,
@@ -33,7 +31,6 @@ pub enum Found {
 
 /// One node's copy of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Copy {
     /// The node.
     pub node: NodeId,
@@ -45,7 +42,6 @@ pub struct Copy {
 
 /// A file and the nodes that have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct MeshFile {
     /// Its absolute path.
     pub path: String,
@@ -77,7 +73,6 @@ impl MeshFile {
 
 /// The files of all workers under a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Listing {
     /// The path or pattern.
     pub path: String,

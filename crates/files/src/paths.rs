@@ -10,7 +10,6 @@ use starling_client::SecretRef;
 /// node's environment names the server and the keys (`AWS_*`, `GOOGLE_*`, `AZURE_*`; `HADOOP_CONF_DIR` for a name
 /// service or `hdfs:///PATH`). URLs need the feature `object-store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Paths(#[doc(hidden)] pub Vec<String>);
 
 impl Paths {

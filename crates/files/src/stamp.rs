@@ -16,7 +16,6 @@ use super::scratch::{self, READ_BYTES};
 /// A file and its version at the time of listing. Reading fails if its size or modification time has changed. If either
 /// time has no fractional part, only the seconds are compared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct FileStamp {
     /// Its absolute path.
     pub path: String,

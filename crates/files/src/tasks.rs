@@ -67,7 +67,21 @@ pub(super) fn put_begin(
     make_directories: bool,
 ) -> Result<Begun, FilesError> {
     check_node(node)?;
-    write::begin(path, transfer, size, overwrite, make_directories)
+    write::begin(path, transfer, size, overwrite, make_directories, false)
+}
+
+/// Like [`fn@put_begin`], for a file that gets a mode at its end.
+#[task(crate = starling_runtime, json = false)]
+pub(super) fn put_begin_with_mode(
+    node: NodeId,
+    path: &str,
+    transfer: u64,
+    size: u64,
+    overwrite: bool,
+    make_directories: bool,
+) -> Result<Begun, FilesError> {
+    check_node(node)?;
+    write::begin(path, transfer, size, overwrite, make_directories, true)
 }
 
 /// Writes a chunk of the file.
@@ -81,7 +95,28 @@ pub(super) fn put_piece(node: NodeId, path: &str, transfer: u64, at: u64, bytes:
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_end(node: NodeId, path: &str, transfer: u64, sent: [u8; 32], time: u64) -> Result<bool, FilesError> {
     check_node(node)?;
-    write::end(path, transfer, sent, time)
+    write::end(path, transfer, sent, time, None)
+}
+
+/// Like [`fn@put_end`], and sets the file's mode.
+#[task(crate = starling_runtime, json = false)]
+pub(super) fn put_end_with_mode(
+    node: NodeId,
+    path: &str,
+    transfer: u64,
+    sent: [u8; 32],
+    time: u64,
+    mode: u32,
+) -> Result<bool, FilesError> {
+    check_node(node)?;
+    write::end(path, transfer, sent, time, Some(mode))
+}
+
+/// Sets the mode of a copy that has the right content already.
+#[task(crate = starling_runtime, json = false)]
+pub(super) fn put_mode(node: NodeId, path: &str, mode: u32) -> Result<(), FilesError> {
+    check_node(node)?;
+    write::update_mode(path, mode).map_err(FilesError::io(path))
 }
 
 /// Removes the partial file.

@@ -146,26 +146,43 @@ fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     let target = directory.path().join("x");
     let path = target.to_str().unwrap();
     let digest: [u8; 32] = sha2::Sha256::digest(b"hello world").into();
-    assert_eq!(write::begin(path, 7, 11, false, false).unwrap(), DestinationState::Ready);
+    assert_eq!(write::begin(path, 7, 11, false, false, false).unwrap(), DestinationState::Ready);
     write::write_chunk(path, 7, 6, b"world").unwrap();
     assert!(!target.exists());
     write::write_chunk(path, 7, 0, b"hello ").unwrap();
     let time = 1_600_000_000_123_456_789;
-    assert!(write::end(path, 7, digest, time).unwrap());
+    assert!(write::end(path, 7, digest, time, None).unwrap());
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
     let Found::File(found) = read::find(path).unwrap() else { panic!("no file") };
     assert_eq!(found.modified, time);
     assert!(!temporary_path(path, 7).exists());
     // An attempt whose result was lost is repeated.
-    assert!(write::end(path, 7, digest, time).unwrap());
+    assert!(write::end(path, 7, digest, time, None).unwrap());
 
-    assert_eq!(write::begin(path, 8, 11, false, false).unwrap(), DestinationState::SameSize(digest));
-    assert_eq!(write::begin(path, 8, 12, false, false).unwrap(), DestinationState::DifferentSize);
-    assert_eq!(write::begin(path, 8, 12, true, false).unwrap(), DestinationState::Ready);
+    assert_eq!(write::begin(path, 8, 11, false, false, false).unwrap(), DestinationState::SameSize(digest));
+    assert_eq!(write::begin(path, 8, 12, false, false, false).unwrap(), DestinationState::DifferentSize);
+    assert_eq!(write::begin(path, 8, 12, true, false, false).unwrap(), DestinationState::Ready);
     write::write_chunk(path, 8, 0, b"hello worse!").unwrap();
-    assert!(!write::end(path, 8, digest, time).unwrap());
+    assert!(!write::end(path, 8, digest, time, None).unwrap());
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
     assert!(!temporary_path(path, 8).exists());
+}
+
+#[test]
+fn a_copy_has_the_mode_of_its_original_unless_the_replaced_file_is_more_private() {
+    use sha2::Digest;
+    use std::os::unix::fs::MetadataExt;
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("x");
+    let path = target.to_str().unwrap();
+    let mode_of = |path: &std::path::Path| fs::metadata(path).unwrap().mode() & 0o777;
+    for (original, expected) in [(0o755, 0o755), (0o400, 0o400), (0o644, 0o600)] {
+        assert_eq!(write::begin(path, 7, 1, true, false, true).unwrap(), DestinationState::Ready);
+        assert_eq!(mode_of(&temporary_path(path, 7)), 0o600);
+        write::write_chunk(path, 7, 0, b"x").unwrap();
+        assert!(write::end(path, 7, sha2::Sha256::digest(b"x").into(), 0, Some(original)).unwrap());
+        assert_eq!(mode_of(&target), expected);
+    }
 }
 
 #[test]
@@ -175,10 +192,10 @@ fn directories_are_created_only_on_request() {
     let path = inner.join("x");
     let path = path.to_str().unwrap();
     let absent = DestinationState::NoDirectory(inner.display().to_string());
-    assert_eq!(write::begin(path, 1, 0, false, false).unwrap(), absent);
+    assert_eq!(write::begin(path, 1, 0, false, false, false).unwrap(), absent);
     assert!(!inner.exists());
-    assert_eq!(write::begin(path, 1, 0, false, true).unwrap(), DestinationState::Ready);
+    assert_eq!(write::begin(path, 1, 0, false, true, false).unwrap(), DestinationState::Ready);
     write::abort(path, 1);
     assert_eq!(fs::read_dir(&inner).unwrap().count(), 0);
-    assert_eq!(write::begin(inner.to_str().unwrap(), 1, 0, true, true).unwrap(), DestinationState::IsDirectory);
+    assert_eq!(write::begin(inner.to_str().unwrap(), 1, 0, true, true, false).unwrap(), DestinationState::IsDirectory);
 }

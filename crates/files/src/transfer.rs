@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use futures::future::{join_all, try_join_all};
@@ -12,6 +13,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 use starling_client::Cluster;
 use starling_core::ids::NodeId;
+use starling_link::question::{NotSpoken, protocol_of};
 use starling_runtime::value::Buffer;
 
 use super::error::FilesError;
@@ -26,10 +28,11 @@ use super::write::{self, DestinationState};
 
 /// The chunk size in bytes.
 const CHUNK_BYTES: u64 = 4 << 20;
+/// The first protocol whose nodes can set the mode of a copy.
+const MODE_PROTOCOL: u32 = 16;
 
 /// The workers that get a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Targets {
     /// All workers.
     All,
@@ -41,7 +44,6 @@ pub enum Targets {
 
 /// Options for copying a file to nodes.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct PutOptions {
     /// The absolute path on the nodes. By default it is that of the local file.
     pub path: Option<String>,
@@ -53,7 +55,6 @@ pub struct PutOptions {
 
 /// The result of [`put`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Put {
     /// The path on the nodes.
     pub path: String,
@@ -67,7 +68,6 @@ pub struct Put {
 
 /// Options for fetching a file.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct GetOptions {
     /// The source node, by name or id prefix. By default it is any node that has the file.
     pub node: Option<String>,
@@ -79,7 +79,6 @@ pub struct GetOptions {
 
 /// The result of [`get`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Got {
     /// The path of the local copy.
     pub path: PathBuf,
@@ -89,8 +88,9 @@ pub struct Got {
     pub from: String,
 }
 
-/// Copies a local file to workers, preserving its modification time. Each copy is renamed into place once its SHA-256
-/// is verified.
+/// Copies a local file to workers, preserving its mode and modification time. Each copy is renamed into place once its
+/// SHA-256 is verified. It gives the group and others no more permissions than a file that it replaces. A copy that has
+/// the same content already gets only the mode.
 ///
 /// # Errors
 /// [`FilesError::Exists`] and [`FilesError::NoDirectory`], before anything was written. Later [`FilesError::NotCopied`]
@@ -124,12 +124,14 @@ pub async fn put_counted(
     };
     let names = names(cluster).await?;
     let nodes = targets(cluster, &names, to, &path).await?;
+    let mode = mode_to_send(cluster, &names, &nodes, &local, metadata.mode()).await?;
     let upload = PutTransfer {
         cluster,
         names: &names,
         file: &open,
         path: &path,
         size: metadata.len(),
+        mode,
         transfer: write::new_transfer_id(),
         progress,
     };
@@ -145,8 +147,42 @@ pub async fn put_counted(
         upload.abort(&missing_on).await;
         return Err(error);
     }
+    upload.update_mode(&had).await?;
     let names_of = |nodes: &[NodeId]| nodes.iter().map(|&node| name_of(&names, [node])).collect();
     Ok(Put { size: metadata.len(), copied: names_of(&missing_on), had: names_of(&had), path })
+}
+
+/// The mode for the copies of the file `local`, or `None` if one of `nodes` cannot set it.
+async fn mode_to_send(
+    cluster: &Cluster,
+    names: &BTreeMap<NodeId, String>,
+    nodes: &[NodeId],
+    local: &str,
+    mode: u32,
+) -> Result<Option<u32>, FilesError> {
+    let ask = |&node: &NodeId| async move {
+        match protocol_of(cluster.mesh(), node).await {
+            Ok(protocol) => Ok((node, protocol)),
+            Err(error) => Err(FilesError::NotCopied {
+                path: local.to_owned(),
+                on: name_of(names, [node]),
+                source: Box::new(FilesError::io(local)(std::io::Error::other(NotSpoken::Unknown(node, error)))),
+            }),
+        }
+    };
+    // A worker that runs this code has the current protocol.
+    let others: Vec<NodeId> = nodes.iter().copied().filter(|&node| node != cluster.mesh().node()).collect();
+    let protocols = try_join_all(others.iter().map(ask)).await?;
+    match protocols.into_iter().find(|&(_, protocol)| protocol < MODE_PROTOCOL) {
+        None => Ok(Some(mode)),
+        // During an upgrade, a file that all users may read is copied without its mode.
+        Some(_) if mode & 0o004 != 0 => Ok(None),
+        Some((node, protocol)) => {
+            let cause = NotSpoken::Earlier(node, protocol);
+            let problem = format!("its copies might become readable by all users, since {cause}");
+            Err(FilesError::io(local)(std::io::Error::other(problem)))
+        }
+    }
 }
 
 /// A file that is being copied to nodes.
@@ -156,6 +192,8 @@ struct PutTransfer<'a> {
     file: &'a File,
     path: &'a str,
     size: u64,
+    /// `None` if some node cannot set it.
+    mode: Option<u32>,
     transfer: u64,
     progress: &'a CopyProgress,
 }
@@ -214,14 +252,12 @@ impl PutTransfer<'_> {
         overwrite: bool,
     ) -> Result<Vec<(NodeId, DestinationState)>, FilesError> {
         let begin = |&node: &NodeId| {
-            let call = tasks::put_begin::task(
-                node,
-                self.path.to_owned(),
-                self.transfer_id_for(node),
-                self.size,
-                overwrite,
-                options.make_directories,
-            );
+            let (path, transfer) = (self.path.to_owned(), self.transfer_id_for(node));
+            let call = if self.mode.is_some() {
+                tasks::put_begin_with_mode::task(node, path, transfer, self.size, overwrite, options.make_directories)
+            } else {
+                tasks::put_begin::task(node, path, transfer, self.size, overwrite, options.make_directories)
+            };
             let destination = self.cluster.submit(on_node(node, call));
             async move {
                 let destination = destination.result().await.map_err(|error| self.not_copied(node)(error.into()))?;
@@ -262,8 +298,11 @@ impl PutTransfer<'_> {
         stream::iter(chunks).try_buffer_unordered(CHUNKS_IN_FLIGHT).try_collect::<()>().await?;
         let checksum: [u8; 32] = hash.finalize().into();
         let end = |&node: &NodeId| {
-            let call =
-                tasks::put_end::task(node, self.path.to_owned(), self.transfer_id_for(node), checksum, modified_nanos);
+            let (path, transfer) = (self.path.to_owned(), self.transfer_id_for(node));
+            let call = match self.mode {
+                Some(mode) => tasks::put_end_with_mode::task(node, path, transfer, checksum, modified_nanos, mode),
+                None => tasks::put_end::task(node, path, transfer, checksum, modified_nanos),
+            };
             let commit = self.cluster.submit(on_node(node, call));
             async move {
                 match commit.result().await {
@@ -288,6 +327,16 @@ impl PutTransfer<'_> {
         try_join_all(written).await?;
         self.progress.add(nbytes);
         Ok(())
+    }
+
+    /// Sets the mode of copies that have the right content already.
+    async fn update_mode(&self, nodes: &[NodeId]) -> Result<(), FilesError> {
+        let Some(mode) = self.mode else { return Ok(()) };
+        let update = |&node: &NodeId| {
+            let updated = self.cluster.submit(on_node(node, tasks::put_mode::task(node, self.path.to_owned(), mode)));
+            async move { updated.result().await.map_err(|error| self.not_copied(node)(error.into())) }
+        };
+        join_all(nodes.iter().map(update)).await.into_iter().collect()
     }
 
     /// Removes the partial files. Errors are only logged, since the copy has already failed.
@@ -440,7 +489,7 @@ async fn fetch(
     let changed = || FilesError::Changed { path: file.path.clone(), node: node_name(cluster, copy.node) };
     let source_digest = source_digest.ok_or_else(changed)?;
     let transfer = write::new_transfer_id();
-    match write::begin(&local, transfer, copy.size, force, false)? {
+    match write::begin(&local, transfer, copy.size, force, false, false)? {
         DestinationState::Ready => {}
         DestinationState::SameSize(digest) if digest == source_digest => return Ok(()),
         DestinationState::SameSize(_) | DestinationState::DifferentSize => {
@@ -465,7 +514,7 @@ async fn fetch(
         })
         .await;
     let commit = match written {
-        Ok(()) => write::end(&local, transfer, source_digest, copy.modified),
+        Ok(()) => write::end(&local, transfer, source_digest, copy.modified, None),
         Err(error) => Err(error),
     };
     match commit {

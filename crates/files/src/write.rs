@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -42,13 +42,14 @@ fn temporary_prefix(name: &str) -> String {
     format!(".{name}.starling-")
 }
 
-/// Prepares the destination for a file of `size` bytes.
+/// Prepares the destination for a file of `size` bytes. Set `has_mode` if [`end`] will get a mode.
 pub(super) fn begin(
     path: &str,
     transfer: u64,
     size: u64,
     overwrite: bool,
     make_directories: bool,
+    has_mode: bool,
 ) -> Result<DestinationState, FilesError> {
     let directory = Path::new(path).parent().unwrap_or(Path::new("/"));
     if make_directories {
@@ -70,7 +71,9 @@ pub(super) fn begin(
     }
     remove_abandoned(directory, path);
     let temporary = temporary_path(path, transfer);
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary);
+    // A file that gets its permissions at the end is private until then.
+    let mode = if has_mode || Path::new(path).exists() { whole_file::PRIVATE_MODE } else { 0o666 };
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary);
     // This reserves the space, so that a full disk is noticed before anything is sent.
     file.and_then(|file| file.set_len(size)).map_err(FilesError::io(temporary.display().to_string()))?;
     Ok(DestinationState::Ready)
@@ -97,11 +100,18 @@ pub(super) fn write_chunk(path: &str, transfer: u64, offset: u64, bytes: &[u8]) 
     file.and_then(|file| file.write_all_at(bytes, offset)).map_err(FilesError::io(temporary.display().to_string()))
 }
 
-/// Renames the file into place if its checksum equals `checksum`. Otherwise removes it and returns false.
-pub(super) fn end(path: &str, transfer: u64, checksum: [u8; 32], modified_nanos: u64) -> Result<bool, FilesError> {
+/// Renames the file into place if its checksum equals `checksum`. Otherwise removes it and returns false. `mode` is
+/// that of the original, if it is known.
+pub(super) fn end(
+    path: &str,
+    transfer: u64,
+    checksum: [u8; 32],
+    modified_nanos: u64,
+    mode: Option<u32>,
+) -> Result<bool, FilesError> {
     let temporary = temporary_path(path, transfer);
     let to_error = || FilesError::io(temporary.display().to_string());
-    let file = match OpenOptions::new().read(true).write(true).open(&temporary) {
+    let file = match File::open(&temporary) {
         Ok(file) => file,
         // An earlier attempt has finished, but its result was lost.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -115,8 +125,23 @@ pub(super) fn end(path: &str, transfer: u64, checksum: [u8; 32], modified_nanos:
         return Ok(false);
     }
     set_time(&file, modified_nanos).map_err(to_error())?;
-    whole_file::put_in_place(&temporary, Path::new(path)).map_err(FilesError::io(path))?;
+    set_permissions(&file, Path::new(path), mode).map_err(to_error())?;
+    whole_file::put_through_links(&temporary, Path::new(path)).map_err(FilesError::io(path))?;
     Ok(true)
+}
+
+/// A copy has the mode of its original, but gives the group and others no more than the file that it replaces.
+fn set_permissions(file: &File, path: &Path, mode: Option<u32>) -> io::Result<()> {
+    whole_file::inherit_permissions(file, path)?;
+    let Some(mode) = mode else { return Ok(()) };
+    let allowed = if path.exists() { file.metadata()?.mode() | 0o700 } else { 0o777 };
+    whole_file::set_mode(file, mode & allowed & 0o777)
+}
+
+/// Gives an existing copy the mode that a replacement would get.
+pub(super) fn update_mode(path: &str, mode: u32) -> io::Result<()> {
+    let file = File::open(path)?;
+    whole_file::set_mode(&file, mode & (file.metadata()?.mode() | 0o700) & 0o777)
 }
 
 /// Removes a transfer's temporary file.

@@ -3,9 +3,6 @@
 //! This crate needs Arrow and DataFusion's error type, but not the query engine. So arrays convert to and from frames
 //! without waiting for the engine's build, and without linking it.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 #[doc(hidden)]
 pub mod batches;
 mod engine;
@@ -14,5 +11,5 @@ pub mod outputs;
 mod table_format;
 
 pub use engine::{FrameOf, Partitions, QueryEngine};
-pub use error::{CsvTableError, FrameError, RowsError, TableError, listed};
+pub use error::{CsvTableError, FrameError, RowsError, SkippedDataFiles, TableError, listed};
 pub use table_format::TableFormat;

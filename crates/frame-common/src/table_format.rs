@@ -4,7 +4,6 @@ use std::fmt;
 
 /// A file format of tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(clippy::exhaustive_enums)]
 pub enum TableFormat {
     /// Fields separated by commas. Fields with commas, quotes or newlines are in quotes.
     Csv,

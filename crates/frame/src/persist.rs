@@ -16,6 +16,7 @@ use starling_runtime::task::Future;
 
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
 use crate::exec::stored::StoredTable;
+use crate::notes::NoteScope;
 use crate::plan::labels::QueryTitle;
 use starling_frame_common::FrameError;
 use starling_frame_common::batches::Batches;
@@ -95,7 +96,10 @@ pub(crate) async fn compute_and_store(
     let original_plan = original_plan.data()?;
     if let Ok(distributed) = MeshExec::try_new(&original_plan, &session, state.config_options(), &statement) {
         let query = state.config().get_extension::<QueryTitle>();
-        let (outputs, _) = distributed.start(state.config_options(), query).await?;
+        let (outputs, skipped_rows) = distributed.start(state.config_options(), query).await?;
+        if NoteScope::current().is_collecting() {
+            skipped_rows.await?;
+        }
         return Ok((outputs, original_plan));
     }
     let cluster = session.cluster.upgrade().ok_or_else(no_cluster_error)?;

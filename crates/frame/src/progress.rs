@@ -2,7 +2,6 @@
 
 /// The progress of the session's current query. Empty before the first query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct QueryProgress {
     /// All stages of the query, also those that have not started.
     pub stages: Vec<StageProgress>,
@@ -10,7 +9,6 @@ pub struct QueryProgress {
 
 /// The progress of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct StageProgress {
     /// The stage's number, as `EXPLAIN` shows it.
     pub stage: usize,

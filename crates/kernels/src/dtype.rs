@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 /// The type of an array's elements. It displays as NumPy's name, such as `float64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum DType {
     /// `bool`, one byte each, 0 or 1.
     Bool,
@@ -40,7 +39,6 @@ pub enum DType {
 
 /// The kinds of element types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Kind {
     /// `bool`.
     Bool,

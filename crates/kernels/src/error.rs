@@ -5,7 +5,6 @@ use crate::{DType, Op};
 
 /// An error from a kernel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum KernelError {
     /// The number of elements does not match the shape.
     #[error("{found} elements do not fill the shape {shape:?}")]

@@ -9,8 +9,6 @@
 //! - [`copy`]: assembling blocks from pieces. [`order`]: sorting and searching. [`scan`]: cumulative operations.
 //! - [`random`]: counter-based random numbers, which depend only on a seed and the element's index.
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 #![forbid(unsafe_code)]
 
 pub mod chunk;

@@ -10,7 +10,6 @@ use crate::{DType, KernelError, Kind, Scalar};
 
 /// An elementwise operation. All arguments have the same dtype, unless noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Op {
     /// `a + b`; integers wrap around, and `bool`s give the logical or.
     Add,
@@ -183,7 +182,6 @@ impl Op {
 
 /// An argument of an instruction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Src {
     /// The input at this index.
     Input(u16),
@@ -195,7 +193,6 @@ pub enum Src {
 
 /// An instruction. Arguments beyond the operation's arity repeat the first one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Instr {
     /// The operation.
     pub op: Op,
@@ -205,7 +202,6 @@ pub struct Instr {
 
 /// A sequence of elementwise operations over inputs of one shape.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Program {
     /// The types of the inputs.
     pub inputs: Vec<DType>,

@@ -1,7 +1,7 @@
 //! File naming conventions of Iceberg writers.
 
 /// The name of a metadata file without its extensions; `None` for other files.
-pub(crate) fn metadata_stem(name: &str) -> Option<&str> {
+fn metadata_stem(name: &str) -> Option<&str> {
     let stem = name.strip_suffix(".gz").unwrap_or(name).strip_suffix(".metadata.json")?;
     Some(stem.strip_suffix(".gz").unwrap_or(stem))
 }

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, GRACE_US, HOST_LEFT, Incarnation, NodeInfo, ToNode};
 use starling_core::ids::Term;
-use starling_core::protocol::V15;
 use starling_remote::{Actors, Directory, EndReason};
 use starling_runtime::mesh::{Link, Mesh, Role};
 use tokio::runtime::Handle;
@@ -80,8 +79,6 @@ struct DirectoryLinkShared {
     is_started: AtomicBool,
     /// True once the node takes no more spawned actors.
     is_leaving: AtomicBool,
-    /// The protocol of the last link.
-    protocol: AtomicU32,
     /// The time at which the last link was opened, if there has been one.
     linked_at: watch::Sender<Option<Instant>>,
     outbox: watch::Sender<Option<Outbox<FromNode>>>,
@@ -119,7 +116,6 @@ impl DirectoryLink {
                 runtime: Handle::current(),
                 is_started: AtomicBool::new(false),
                 is_leaving: AtomicBool::new(false),
-                protocol: AtomicU32::new(0),
                 linked_at: watch::Sender::new(None),
                 outbox: watch::Sender::new(None),
                 is_confirmed: watch::Sender::new(false),
@@ -175,13 +171,10 @@ impl DirectoryLink {
         self.shared.is_leaving.load(Ordering::Acquire)
     }
 
-    /// Lets the directory start an actor elsewhere that this leaving node has stopped. An older directory does so once
-    /// the node has left.
+    /// Lets the directory start an actor elsewhere that this leaving node has stopped.
     pub fn report_left(&self, name: String, incarnation: Incarnation) {
         let mut reports = self.shared.reports();
-        if self.shared.protocol.load(Ordering::Acquire) >= V15 {
-            self.report_end(&mut reports, FromNode::Started { name, incarnation, outcome: Err(HOST_LEFT.to_owned()) });
-        }
+        self.report_end(&mut reports, FromNode::Started { name, incarnation, outcome: Err(HOST_LEFT.to_owned()) });
     }
 
     /// Without a link nothing is sent, since the next link's initial report omits the name.
@@ -226,7 +219,6 @@ impl DirectoryLink {
     async fn serve(&self, link: Link, term: Term, actors: &Actors) {
         let shared = &*self.shared;
         let outbox = Outbox::new();
-        shared.protocol.store(link.protocol(), Ordering::Release);
         outbox.start(link.tx, term);
         shared.linked_at.send_replace(Some(Instant::now()));
         self.report_names(&outbox, actors).await;
@@ -299,8 +291,8 @@ impl DirectoryLink {
                 if !was_spawned {
                     tracing::warn!(name, "another actor holds the name: this node stops hosting its own");
                 }
-                // An actor must not drain if another may hold its name already. An older directory frees that at once.
-                if !(was_spawned && is_over && self.shared.protocol.load(Ordering::Acquire) >= V15) {
+                // An actor must not drain if another may hold its name already.
+                if !(was_spawned && is_over) {
                     actors.let_go(actor);
                 }
             }

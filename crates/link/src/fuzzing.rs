@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use starling_core::ids::{NodeId, Term};
-use starling_core::protocol::{ClientReply, V11};
+use starling_core::protocol::ClientReply;
 use starling_core::wire::ToClient;
 use starling_core::{coordination, directory};
 use starling_runtime::mesh::AccessReport;
 use starling_testing::fuzzing::{decoder, encode, generate_encoded, round_trip};
 
 use crate::message_receiver::{strip_term, take_messages};
-use crate::{DashboardAddress, DataReport, Decoding, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
+use crate::{DashboardAddress, DataReport, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
 
 starling_testing::watch_allocations!();
 
@@ -73,12 +73,10 @@ decoder!(frames, "nodes", {
 
 fn frames(bytes: &[u8]) {
     let peer = NodeId::default();
-    for decoding in [10, V11].map(Decoding::<ClientReply>::for_protocol) {
-        let Ok(mut rest) = strip_term(&Bytes::copy_from_slice(bytes), Term(1), peer) else { return };
-        while !rest.is_empty() {
-            let before = rest.len();
-            let Ok(messages) = take_messages(&decoding, &mut rest, peer) else { break };
-            assert!(!messages.is_empty() && rest.len() + messages.len() <= before);
-        }
+    let Ok(mut rest) = strip_term(&Bytes::copy_from_slice(bytes), Term(1), peer) else { return };
+    while !rest.is_empty() {
+        let before = rest.len();
+        let Ok(messages) = take_messages::<ClientReply>(&mut rest, peer) else { break };
+        assert!(!messages.is_empty() && rest.len() + messages.len() <= before);
     }
 }

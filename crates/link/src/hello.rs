@@ -4,7 +4,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Term, WorkerId};
-use starling_core::protocol::{V11, V12, V13, V15};
 use starling_core::wire::{KindInfo, WorkerInfo};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
@@ -13,8 +12,7 @@ use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Hello {
-    /// To the scheduler: a worker registers with its tasks. Before protocol 15, they must be
-    /// [the scheduler's](crate::kinds_to_compare).
+    /// To the scheduler: a worker registers with its tasks.
     Worker { info: WorkerInfo, kinds: Vec<KindInfo> },
     /// To the scheduler: a client connects to submit tasks, or a viewer for [queries](crate::forbidden_to_viewers).
     Client { name: String },
@@ -113,22 +111,20 @@ impl Hello {
             Hello::Actors => Actors::TERMS,
             Hello::Python => LinkTerms::new("running Python code", Client, Worker),
             Hello::Access => LinkTerms::new("tickets", Viewer, Worker),
-            Hello::Secret { .. } => LinkTerms::new("a client's credentials", Worker, Client).since(V11),
-            Hello::EntitySession => LinkTerms::new("the state of entities", Worker, Full).since(V11),
-            Hello::Entities => LinkTerms::new("sending messages to entities", Worker, Worker).since(V11),
-            Hello::Snapshots => LinkTerms::new("the snapshots of actors", Worker, Worker).since(V11),
-            Hello::AcceptSnapshot { .. } => LinkTerms::new("restoring an actor", Client, Full).since(V11),
-            Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker).since(V11),
-            Hello::EntityAdmin => LinkTerms::new("managing entities", Full, Full).since(V12),
-            Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full).since(V12),
-            Hello::Commits => LinkTerms::new("the health of the leader", Viewer, Full).since(V13),
-            Hello::RestoreActor { .. } => LinkTerms::new("restoring an actor", Client, Full).since(V15),
-            Hello::ReleaseVotes { .. } | Hello::AllowVotes { .. } => {
-                LinkTerms::new("retiring a voter", Client, Full).since(V15)
-            }
-            Hello::Retire => LinkTerms::new("retiring all nodes", Full, Worker).since(V15),
+            Hello::Secret { .. } => LinkTerms::new("a client's credentials", Worker, Client),
+            Hello::EntitySession => LinkTerms::new("the state of entities", Worker, Full),
+            Hello::Entities => LinkTerms::new("sending messages to entities", Worker, Worker),
+            Hello::Snapshots => LinkTerms::new("the snapshots of actors", Worker, Worker),
+            Hello::AcceptSnapshot { .. } => LinkTerms::new("restoring an actor", Client, Full),
+            Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker),
+            Hello::EntityAdmin => LinkTerms::new("managing entities", Full, Full),
+            Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full),
+            Hello::Commits => LinkTerms::new("the health of the leader", Viewer, Full),
+            Hello::RestoreActor { .. } => LinkTerms::new("restoring an actor", Client, Full),
+            Hello::ReleaseVotes { .. } | Hello::AllowVotes { .. } => LinkTerms::new("retiring a voter", Client, Full),
+            Hello::Retire => LinkTerms::new("retiring all nodes", Full, Worker),
             Hello::DefaultRoutes | Hello::RunningTasks { .. } => {
-                LinkTerms::new("a question about a node", Viewer, Worker).since(V15)
+                LinkTerms::new("a question about a node", Viewer, Worker)
             }
             Hello::Status
             | Hello::Data
@@ -202,12 +198,8 @@ pub enum LinkRefusal {
         /// The leader that the node knows, with its term.
         leader: Option<(Term, NodeId)>,
     },
-    /// The worker has other tasks than the scheduler, which is of release 0.4.0 or earlier.
-    #[error(
-        "the worker's tasks differ from the scheduler's: only the worker has [{}], only the scheduler has [{}]; start \
-         both from the same program and version",
-        .only_worker.join(", "), .only_scheduler.join(", ")
-    )]
+    /// Never sent. It keeps the indices of the following variants.
+    #[error("the worker's tasks differ from the scheduler's")]
     TasksDiffer {
         /// The names and signatures of tasks that only the worker has.
         only_worker: Vec<String>,

@@ -1,8 +1,6 @@
 //! Control links, leader discovery, and RPCs that any node serves. Used by both clients and nodes.
 
 pub mod background;
-mod built_in;
-mod codec;
 mod dashboard_address;
 mod data_report;
 mod directory_link;
@@ -22,8 +20,6 @@ pub mod printed_address;
 pub mod question;
 mod viewers;
 
-pub use self::built_in::kinds_to_compare;
-pub use self::codec::{Decoding, Encoding};
 pub use self::dashboard_address::{DashboardAddress, ServedDashboard, socket_addr};
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};
@@ -36,7 +32,7 @@ pub use self::no_leader::no_leader_reason;
 pub use self::no_outputs::NoOutputs;
 pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};
-pub use self::outbox::{Outbox, frame_in, frame_with};
+pub use self::outbox::{Outbox, frame_with};
 pub use self::viewers::forbidden_to_viewers;
 pub use starling_core::vitals::WorkerVitals;
 

@@ -1,11 +1,11 @@
 //! Receives messages over a control link. Each frame has many messages, and all frames have the same term.
 
+use std::marker::PhantomData;
+
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
 use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{Budget, LinkReceiver, Offence};
-
-use crate::Decoding;
 
 /// The largest number of messages that are decoded at once.
 const DECODED_MAX: usize = 256;
@@ -21,7 +21,7 @@ pub struct MessageReceiver<M> {
     rest: Bytes,
     /// The length and the first bytes of the last frame.
     last_frame: (usize, [u8; PREFIX_BYTES]),
-    decoding: Decoding<M>,
+    message_type: PhantomData<fn() -> M>,
 }
 
 /// The errors of a frame that cannot be read.
@@ -37,12 +37,13 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
     /// Creates a receiver for messages of this term. A frame of another term comes from a former scheduler, or was
     /// meant for one.
     pub fn new(frames: LinkReceiver, term: Term) -> MessageReceiver<M> {
-        MessageReceiver::new_in(Decoding::plain(), frames, term)
-    }
-
-    /// As [`MessageReceiver::new`], with this decoding.
-    pub fn new_in(decoding: Decoding<M>, frames: LinkReceiver, term: Term) -> MessageReceiver<M> {
-        MessageReceiver { frames, term, rest: Bytes::new(), last_frame: (0, [0; PREFIX_BYTES]), decoding }
+        MessageReceiver {
+            frames,
+            term,
+            rest: Bytes::new(),
+            last_frame: (0, [0; PREFIX_BYTES]),
+            message_type: PhantomData,
+        }
     }
 
     /// Returns the next messages, or `None` when the link is closed. A bad frame is reported to the peer's account.
@@ -63,7 +64,7 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
                 self.frames.account().spend(Budget::Requests, 1 + frame.len() / PREFIX_BYTES).await;
             }
         }
-        take_messages(&self.decoding, &mut self.rest, peer).map(Some)
+        take_messages(&mut self.rest, peer).map(Some)
     }
 
     /// True if a frame looks like the previous one. That is rare for a correct peer: messages start with ids and
@@ -86,15 +87,12 @@ pub(crate) fn strip_term(frame: &Bytes, term: Term, peer: NodeId) -> Result<Byte
 }
 
 /// Decodes and removes up to [`DECODED_MAX`] messages.
-pub(crate) fn take_messages<M>(
-    decoding: &Decoding<M>,
-    encoded: &mut Bytes,
-    peer: NodeId,
-) -> Result<Vec<M>, FrameError> {
+pub(crate) fn take_messages<M: DeserializeOwned>(encoded: &mut Bytes, peer: NodeId) -> Result<Vec<M>, FrameError> {
     let mut messages = Vec::with_capacity(DECODED_MAX.min(encoded.len()));
     let mut rest: &[u8] = encoded;
     while !rest.is_empty() && messages.len() < DECODED_MAX {
-        let (message, remaining) = (decoding.0)(rest).map_err(|source| FrameError::Undecodable { peer, source })?;
+        let (message, remaining) =
+            postcard::take_from_bytes(rest).map_err(|source| FrameError::Undecodable { peer, source })?;
         messages.push(message);
         rest = remaining;
     }

@@ -10,7 +10,6 @@ use starling_runtime::mesh::LinkSender;
 use starling_runtime::message::append;
 use tokio::sync::Notify;
 
-use crate::Encoding;
 use crate::background::spawn;
 
 /// The target size of a frame in bytes, unless one message is larger. It is small enough for a frame to be decoded
@@ -58,14 +57,9 @@ impl<M: Serialize + Send + 'static> Outbox<M> {
 
     /// Writes the messages to `link` until the outbox is closed. Runs as a task on the current tokio runtime.
     pub fn start(&self, link: LinkSender, term: Term) {
-        self.start_in(Encoding::plain(), link, term);
-    }
-
-    /// As [`Outbox::start`], in this encoding.
-    pub fn start_in(&self, encoding: Encoding<M>, link: LinkSender, term: Term) {
         let shared = Arc::clone(&self.shared);
         spawn(async move {
-            if let Err(error) = write(&shared, encoding, &link, term).await {
+            if let Err(error) = write(&shared, &link, term).await {
                 tracing::debug!(%error, "an outbox ends");
             }
             shared.close();
@@ -127,12 +121,7 @@ enum OutboxWriteError {
     Encode(#[from] postcard::Error),
 }
 
-async fn write<M>(
-    shared: &OutboxShared<M>,
-    encoding: Encoding<M>,
-    link: &LinkSender,
-    term: Term,
-) -> Result<(), OutboxWriteError> {
+async fn write<M: Serialize>(shared: &OutboxShared<M>, link: &LinkSender, term: Term) -> Result<(), OutboxWriteError> {
     let mut batch = Vec::new();
     loop {
         {
@@ -149,7 +138,7 @@ async fn write<M>(
         let mut frame = new_frame(term, FRAME_BYTES.min(batch.len() * MESSAGE_BYTES))?;
         let empty_len = frame.len();
         for message in batch.drain(..) {
-            (encoding.0)(message, &mut frame)?;
+            append(&message, &mut frame)?;
             if frame.len() >= FRAME_BYTES {
                 let full = std::mem::replace(&mut frame, new_frame(term, FRAME_BYTES)?);
                 link.send(full.into()).await.map_err(|_| OutboxWriteError::Closed)?;
@@ -165,14 +154,6 @@ async fn write<M>(
 fn new_frame(term: Term, capacity: usize) -> Result<Vec<u8>, postcard::Error> {
     let mut frame = Vec::with_capacity(capacity);
     append(&term, &mut frame).map(|()| frame)
-}
-
-/// As [`frame_with`], in this encoding. `None` if the peer's protocol lacks the message.
-pub fn frame_in<M>(encoding: &Encoding<M>, term: Term, message: M) -> Result<Option<Bytes>, postcard::Error> {
-    let mut frame = new_frame(term, MESSAGE_BYTES)?;
-    let empty_len = frame.len();
-    (encoding.0)(message, &mut frame)?;
-    Ok((frame.len() > empty_len).then(|| frame.into()))
 }
 
 /// Encodes a message of this term as a frame of its own.

@@ -85,7 +85,6 @@ pub async fn dashboard_host(mesh: &Mesh, member: &Member, bound: IpAddr, dialled
     let served: Vec<Multiaddr> = member.addrs.iter().filter(|addr| is_served(addr)).cloned().collect();
     let mut route_ips: Vec<IpAddr> = Vec::new();
     if served.len() > 1 {
-        // A node of an earlier release does not say.
         let routes = question::ask_within(ROUTES_TIMEOUT, mesh, member.node, &Hello::DefaultRoutes).await;
         route_ips = routes.unwrap_or_else(|_| default_route_ips());
     }

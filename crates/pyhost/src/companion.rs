@@ -85,6 +85,7 @@ impl Companion {
             "protocol": PROTOCOL, "hosted": hosted, "is_viewer": is_viewer, "no_sql_reason": no_sql_reason(),
             "finishes_calls": true,
             "finishes_writes": true,
+            "lists_unneeded_calls": true,
         }))?;
         let is_local = hosted.is_some_and(|hosted| hosted.is_local);
         let location = if is_local { ClientLocation::WithWorkers } else { ClientLocation::OwnProcess };

@@ -38,6 +38,12 @@ pub(crate) const FOR_STORE: u16 = 64;
 /// which its libraries were imported.
 pub(crate) const OUTDATED_FORK: u16 = 128;
 
+/// On the `Return` of a call of `client.run`: it has destroyed files and changed nothing in its process, so no other
+/// process repeats it.
+pub(crate) const NOT_REPEATED: u16 = 256;
+/// On the `Return` of a call of `client.run`: it has set nothing up, so no task depends on its repetitions.
+pub(crate) const NO_DEPENDENTS: u16 = 512;
+
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -100,14 +106,16 @@ pub(crate) enum Kind {
     Warning = 48,
     /// Sets the priority of the tasks that a thread's next task submits.
     Priority = 49,
-    /// Marks tasks whose release lets running calls finish.
+    /// Marks tasks whose release lets running calls finish. Only a scheduler of protocol 15 needs marks.
     LetCallsFinish = 50,
     /// Marks tasks that call a known writer.
     LetWritesFinish = 51,
+    /// Announces that the next call is one of `client.run`. The body is 1 for a repetition, and otherwise 0.
+    SetUp = 52,
 }
 
 impl Kind {
-    const ALL: [Kind; 38] = [
+    const ALL: [Kind; 39] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -146,6 +154,7 @@ impl Kind {
         Kind::Priority,
         Kind::LetCallsFinish,
         Kind::LetWritesFinish,
+        Kind::SetUp,
     ];
 
     fn from_byte(byte: u8) -> Option<Kind> {

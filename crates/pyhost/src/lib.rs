@@ -25,6 +25,7 @@ mod layout_tests;
 mod loans;
 mod memory;
 mod native_calls;
+mod origin;
 mod outcome;
 mod overlap;
 pub mod packages;
@@ -53,6 +54,7 @@ mod store_traffic;
 mod task;
 mod threads;
 mod trailer;
+pub mod unneeded_calls;
 mod value;
 mod worker;
 

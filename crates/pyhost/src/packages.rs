@@ -35,7 +35,7 @@ pub fn of_interpreter(interpreter: &Interpreter) -> Result<Versions, HostError> 
     Ok(versions)
 }
 
-/// Asks a worker, which must speak protocol 15. `None` if it runs no Python, or does not answer.
+/// Asks a worker. `None` if it runs no Python, or does not answer.
 pub async fn of_worker(mesh: &Mesh, node: NodeId) -> Option<Versions> {
     let answer = PythonHandler::ask(mesh, node, Request::Packages.encode()).await.ok()??;
     let Answer::Returned { value, .. } = postcard::from_bytes(&answer).ok()? else { return None };

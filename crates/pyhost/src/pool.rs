@@ -129,6 +129,8 @@ pub(crate) enum ProcessRequirement {
     Immediate,
     /// The same, but one that holds no results, so that it may be killed.
     Disposable,
+    /// Any process in which no setup call has failed.
+    WithoutFailures,
 }
 
 impl PythonHost {
@@ -334,6 +336,7 @@ impl PythonHost {
         let fits = |process: &Process| match requirement {
             ProcessRequirement::Any | ProcessRequirement::Immediate => !process.results.has_waiters(),
             ProcessRequirement::Disposable => process.results.is_empty(),
+            ProcessRequirement::WithoutFailures => !process.results.has_waiters() && !process.setup.has_failures(),
             ProcessRequirement::Isolated | ProcessRequirement::WithMemory(_) => false,
         };
         self.acquire_idle_if(|process| {

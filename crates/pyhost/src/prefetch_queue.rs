@@ -15,6 +15,7 @@ use starling_runtime::task::TaskArgs;
 
 use crate::frame::{Frame, Header, Kind, QUIET};
 use crate::inputs::InputIds;
+use crate::origin;
 use crate::prefetch::{PrefetchBuffer, PrefetchFiles, Span};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
@@ -183,7 +184,8 @@ impl TaskPipeline for PrefetchQueue {
             return false;
         }
         let Ok((call, inputs)) = arguments(args) else { return false };
-        if Reference::among(&inputs).is_some() {
+        // The slot of a prefetched task does not see its call, and so could not pass an origin on.
+        if Reference::among(&inputs).is_some() || origin::of(&call).is_some() {
             return false;
         }
         let (number, siblings) = (process.next_task_number(), Trailer::of(&call, &inputs).siblings);

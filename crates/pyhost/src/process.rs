@@ -282,6 +282,8 @@ impl Process {
             && !self.worker.shared_cores().is_some_and(|cores| cores.is_contended())
             && self.worker.plugins.is_current()
             && self.worker.setup.is_caught_up(&self.setup)
+            && !self.setup.has_failures()
+            && !self.worker.finishing.is_cluster_closing()
     }
 
     /// False if the process has exited.

@@ -10,16 +10,17 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use starling_client::{CurrentNode, PythonHandler};
 use starling_core::failure::FailureCause;
-use starling_core::ids::JobId;
+use starling_core::ids::{JobId, TaskId};
 use starling_runtime::task::inventory;
 use tokio::runtime::Handle;
 
 use crate::error::HostError;
 use crate::events::LogLine;
-use crate::outcome::Outcome;
+use crate::frame::{NO_DEPENDENTS, NOT_REPEATED};
+use crate::origin;
 use crate::plugins::sync::cached_setup_call;
 use crate::pool::{ProcessRequirement, PythonHost};
-use crate::setup::SetUpCall;
+use crate::setup::{Pushed, SetUpCall};
 use crate::slot::Slot;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
@@ -61,6 +62,12 @@ pub(crate) enum Request {
     Packages,
     /// Asks for the start-up times of the job's latest tasks. The value is their JSON list. Since protocol 15.
     StartUpTimes { job: JobId },
+    /// Asks for the calls of all jobs that the worker is finishing. The value is their JSON list. With `is_closing`,
+    /// the worker first waits briefly until all its running tasks are among them. Before that, it lets the
+    /// `ending_jobs` begin no further call. Since protocol 16.
+    UnneededCalls { is_closing: bool, ending_jobs: Vec<JobId> },
+    /// Kills the calls that these tasks are finishing. Since protocol 16.
+    KillCalls { tasks: Vec<TaskId> },
 }
 
 impl Request {
@@ -126,6 +133,14 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
             let calls = serde_json::json!(crate::finishing::list(host?, &worker, job)).to_string();
             return Ok(Answer::Returned { value: PyValue::of(calls.into()), is_dropped: false });
         }
+        Request::UnneededCalls { is_closing, ending_jobs } => {
+            if !ending_jobs.is_empty() {
+                worker.finishing.end_jobs(ending_jobs);
+            }
+            let calls = serde_json::json!(crate::finishing::list_all(host?, &worker, is_closing)).to_string();
+            return Ok(Answer::Returned { value: PyValue::of(calls.into()), is_dropped: false });
+        }
+        Request::KillCalls { tasks } => worker.finishing.kill(&tasks),
         Request::Packages => {
             let versions = serde_json::json!(crate::packages::of_interpreter(&host?.interpreter)?).to_string();
             return Ok(Answer::Returned { value: PyValue::of(versions.into()), is_dropped: false });
@@ -190,33 +205,52 @@ fn acquire_prepared(host: &PythonHost, node: &CurrentNode) -> Result<Slot, HostE
     }
 }
 
-fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) -> Result<Answer, HostError> {
+fn run(host: &'static PythonHost, node: &CurrentNode, mut call: SetUpCall, sets_up: bool) -> Result<Answer, HostError> {
     let worker = PythonWorker::of(node);
-    let restarts = worker.setup.restarts();
+    let (restarts, origin) = (worker.setup.restarts(), origin::detach(&mut call.call));
     let mut slot = acquire_prepared(host, node)?;
     // Other threads see the effects of the call without repeating it.
     let sets_up = sets_up && !slot.process().is_thread();
-    if !sets_up {
+    if sets_up {
+        slot.announce_run(false);
+    } else {
         slot.process().fork.mark_used();
     }
-    let answer = match slot.out_of_band(node, |slot| slot.run_call(&call))? {
-        Outcome::Returned(value) => {
-            // Another call has finished meanwhile. This process would run the two in a different order than the others.
-            if sets_up && !worker.setup.is_caught_up(&slot.process().setup) {
-                slot.process().retire();
-            }
-            let is_dropped = sets_up && !worker.setup.push(call, &slot.process().setup, restarts);
-            if is_dropped {
-                slot.process().fork.mark_used();
-            }
-            Answer::Returned { value, is_dropped }
+    let result = slot.out_of_band(node, |slot| slot.run_call(&call))?.into_result();
+    let dependents = origin.filter(|_| !slot.has_reported(NO_DEPENDENTS));
+    let pushed = (result.is_ok() && sets_up && !slot.has_reported(NOT_REPEATED)).then(|| {
+        // Another call has finished meanwhile. This process would run the two in a different order than the others.
+        if !worker.setup.is_caught_up(&slot.process().setup) {
+            slot.process().retire();
         }
-        Outcome::Raised { message, data } => Answer::Failed(FailureCause::Raised { message, data }),
-        Outcome::Split(..) => {
-            return Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()));
-        }
-    };
+        worker.setup.push(call, dependents, &slot.process().setup, restarts)
+    });
+    let is_dropped = pushed == Some(Pushed::Dropped);
+    if is_dropped {
+        slot.process().fork.mark_used();
+    }
     host.end_if_outdated(slot.process());
     host.return_slot(slot);
-    Ok(answer)
+    if let Some(Pushed::Listed(number)) = pushed
+        && dependents.is_some()
+        && let Some(cause) = repeat_now(host, node, &worker, number)
+    {
+        return Ok(Answer::Failed(cause));
+    }
+    Ok(result.map_or_else(Answer::Failed, |value| Answer::Returned { value, is_dropped }))
+}
+
+/// Lets the idle processes repeat the call with this number. If that fails in one of them, the call is withdrawn, so
+/// that the client gets the error now, and its later tasks do not.
+fn repeat_now(
+    host: &'static PythonHost,
+    node: &CurrentNode,
+    worker: &PythonWorker,
+    number: u64,
+) -> Option<FailureCause> {
+    // If a process cannot start, a task that meets the same failure reports it.
+    let _ = prepare(host, node, *worker.slots.get()?);
+    let cause = host.processes_on(worker.node).iter().find_map(|process| process.setup.failure_of(number))?;
+    worker.setup.withdraw(number);
+    Some(cause)
 }

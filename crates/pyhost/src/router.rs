@@ -26,6 +26,8 @@ pub(crate) struct Router {
     tasks: Mutex<Option<HashMap<u64, mpsc::Sender<Frame>>>>,
     /// True if the process had several tasks when it closed the socket.
     was_shared: AtomicBool,
+    /// True once the node has killed a task of the process. The calls of its subtasks must not finish either.
+    pub(crate) has_aborted_task: AtomicBool,
     /// The cancelled tasks that the process has not acknowledged yet.
     unacknowledged: Mutex<HashSet<u64>>,
 }
@@ -36,6 +38,7 @@ impl Router {
             session,
             tasks: Mutex::new(Some(HashMap::new())),
             was_shared: AtomicBool::new(false),
+            has_aborted_task: AtomicBool::new(false),
             unacknowledged: Mutex::default(),
         }
     }

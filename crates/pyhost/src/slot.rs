@@ -12,13 +12,15 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
 use starling_core::allocation::Allocation;
-use starling_core::ids::{Attempt, TaskId};
+use starling_core::failure::FailureCause;
+use starling_core::ids::{Attempt, JobId, TaskId};
 use starling_runtime::executor::{
     Cancellation, TaskPipeline, begin_step, block_on, current_task, forward_next_task, preparing,
     recall_forwarded_tasks,
@@ -35,6 +37,7 @@ use crate::fork_server::{ForkServer, SlotProcess};
 use crate::frame::{FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, OUTDATED_FORK, PROTOCOL, take_u32};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
+use crate::origin;
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
 use crate::prefetch::PrefetchFiles;
@@ -44,7 +47,7 @@ use crate::profile::ProfileSocket;
 use crate::router::Router;
 use crate::seceded::OpenWaits;
 use crate::session::{ClientLocation, Session};
-use crate::setup::SetUpCall;
+use crate::setup::{PendingCall, Purpose, SetUpCall};
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
 use crate::state::results::Reference;
 use crate::task::PYTHON;
@@ -77,6 +80,10 @@ pub(crate) struct Slot {
     /// The number of the current task, or of the last one.
     task: u64,
     state: TaskState,
+    /// The origin of the latest task that has one.
+    origin: Option<JobId>,
+    /// The flags of the last frame about a task.
+    reported_flags: u16,
     grace: GracePeriod,
     /// `Some` once the current task is known to be unneeded.
     finishing: Option<Arc<FinishingCall>>,
@@ -178,6 +185,8 @@ impl Slot {
             buffered_results,
             task: 0,
             state: TaskState::None,
+            origin: None,
+            reported_flags: 0,
             grace: GracePeriod::None,
             finishing: None,
             siblings: None,
@@ -211,6 +220,7 @@ impl Slot {
         hello["overlaps_tasks"] = json!(true);
         hello["finishes_calls"] = json!(true);
         hello["finishes_writes"] = json!(true);
+        hello["lists_unneeded_calls"] = json!(true);
         hello["process_number"] = json!(self.process.worker.native_calls.add_process(&self.process.task_jobs));
         hello["node"] = json!(node.node().hex());
         hello["task_devices"] = json!(allocated_ids(&self.process.allocation, self.process.worker.devices()));
@@ -226,6 +236,10 @@ impl Slot {
         match self.next() {
             Ok(frame) if frame.kind == Kind::Hello => {
                 let python = parse_handshake_version(&frame.body)?;
+                let handshake: serde_json::Value = serde_json::from_slice(&frame.body).unwrap_or_default();
+                if let Some(message) = handshake["set_up_error"].as_str() {
+                    self.process.setup.record_start_failure(message);
+                }
                 tracing::debug!(python, after = ?started.elapsed(), "a Python process is ready");
                 Ok(())
             }
@@ -295,16 +309,30 @@ impl Slot {
         // One thread of a worker runs the calls for all, and the others wait for it.
         let shared = self.process.is_thread().then(|| Arc::clone(&self.process.setup));
         let _replay_guard = shared.as_ref().map(|progress| preparing(|| progress.replay_lock.lock()));
-        while let Some(call) = self.process.worker.setup.next_call_for(&self.process.setup) {
-            // The call has succeeded once. It need not be repeatable, for example if it creates a directory.
-            if let Outcome::Raised { message, .. } = preparing(|| self.run_call(&call))? {
-                tracing::warn!(
-                    error = message,
-                    "a client.run call failed when it was replayed in another process of this worker"
-                );
+        while let Some(PendingCall { call, purpose }) = self.process.worker.setup.next_call_for(&self.process.setup) {
+            if let Purpose::RepeatRun(_) = purpose {
+                self.announce_run(true);
             }
+            let failure = preparing(|| self.run_call(&call))?.into_result().err();
+            self.process.worker.setup.record(&self.process.setup, purpose, failure);
         }
         Ok(())
+    }
+
+    /// Tells the process that its next call is one of `client.run`, and whether another process has made it before.
+    pub(crate) fn announce_run(&self, is_repetition: bool) {
+        // The call notices if the process has exited.
+        let _ = self.write(|writer| writer.frame(Kind::SetUp, 0, &[u8::from(is_repetition)], None));
+    }
+
+    /// The error of a setup call that has failed in this process, if tasks of this origin depend on it.
+    pub(crate) fn setup_failure(&self, origin: Option<JobId>) -> Option<FailureCause> {
+        self.process.worker.setup.failure_for(&self.process.setup, origin)
+    }
+
+    /// True if the last frame about a task had this flag.
+    pub(crate) fn has_reported(&self, flag: u16) -> bool {
+        self.reported_flags & flag != 0
     }
 
     /// Lets `work` run out-of-band calls in the process, from a thread that does not belong to the executor.
@@ -372,6 +400,7 @@ impl Slot {
         if let Some(current) = current_task() {
             self.process.task_jobs.record(task, current.task.job);
         }
+        self.origin = origin::of_current_task(call).or(self.origin);
         self.begin_task(task)?;
         // The executor reports a timeout like a cancellation, and the task must stop then.
         self.grace =
@@ -398,6 +427,7 @@ impl Slot {
     pub(crate) fn start_prefetched(&mut self, task: u64) -> Result<(), HostError> {
         self.grace = GracePeriod::NotStarted;
         self.siblings = self.queue.as_ref().and_then(|queue| queue.siblings());
+        self.origin = current_task().map(|current| current.task.job);
         self.begin_task(task)
     }
 
@@ -420,6 +450,7 @@ impl Slot {
         if let Incoming::Routed { frames, router } = &mut self.incoming {
             // Subtasks take precedence over other tasks of their parent's priority.
             router.session.use_cluster(cluster(self.out_of_band.as_ref())?);
+            router.session.use_origin(self.origin, &self.process.worker.setup);
             *frames = router.subscribe(task);
         }
         self.set_state(TaskState::Running);
@@ -530,6 +561,7 @@ impl Slot {
                 None if let Some(frame) = self.next_report(deadline.filter(|_| waits.is_empty()))? => frame,
                 None => return Ok(None),
             };
+            self.reported_flags = frame.flags;
             if matches!(frame.kind, Kind::Return | Kind::Raised) && frame.flags & OUTDATED_FORK != 0 {
                 self.process.fork.mark_outdated();
             }
@@ -652,13 +684,16 @@ impl Slot {
     /// As [`Slot::next`], but lets another task use the executor's slot meanwhile. Unwinds if the task is cancelled.
     fn next_frame_suspended(&mut self) -> Result<Frame, HostError> {
         loop {
+            let was_closing = self.process.worker.finishing.is_cluster_closing();
             self.notice_if_unneeded();
             let Incoming::Routed { frames, .. } = &mut self.incoming else { return self.next() };
             let (cancellation, is_needed) = (Cancellation::current(), self.finishing.is_none());
+            let finishing = &self.process.worker.finishing;
             let frame_unless_unneeded = block_on(async {
                 tokio::select! {
                     frame = frames.recv() => Some(frame),
                     () = cancellation.unneeded(), if is_needed => None,
+                    () = finishing.cluster_closing(), if is_needed && !was_closing => None,
                 }
             });
             match frame_unless_unneeded {
@@ -685,6 +720,7 @@ impl Slot {
             ClientLocation::Task,
         )?;
         session.use_python(&PythonHost::get()?.interpreter.version);
+        session.use_origin(self.origin, &self.process.worker.setup);
         let router = Arc::new(Router::new(Arc::clone(&session)));
         let routed = Incoming::Routed { frames: router.subscribe(self.task), router: Arc::clone(&router) };
         let Incoming::Direct(mut reader) = std::mem::replace(&mut self.incoming, routed) else {
@@ -717,6 +753,9 @@ impl Slot {
             }
             session.end();
             router.close();
+            if router.has_aborted_task.load(Ordering::Acquire) {
+                session.kill_subtasks();
+            }
         };
         std::thread::Builder::new().name("python-client".to_owned()).spawn(read_loop)?;
         Ok(())
@@ -742,6 +781,9 @@ impl Slot {
             return;
         }
         self.set_state(TaskState::None);
+        if let Incoming::Routed { router, .. } = &self.incoming {
+            router.has_aborted_task.store(true, Ordering::Release);
+        }
         if let Incoming::Routed { router, .. } = &self.incoming
             && router.unsubscribe(self.task) > 0
         {

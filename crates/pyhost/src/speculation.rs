@@ -203,6 +203,9 @@ impl Race<'_> {
             // A wait for memory could be a wait for the original.
             let mut copy = PythonHost::get()?.acquire(&node, ProcessRequirement::Disposable)?;
             copy.run_setup_calls()?;
+            if let Some(cause) = copy.setup_failure(crate::origin::of_current_task(call)) {
+                return Err(HostError::State(format!("the setup of its process {cause}")));
+            }
             copy.start(call, inputs, self.sharing_host)?;
             copy.is_copy = true;
             Ok::<_, HostError>(copy)

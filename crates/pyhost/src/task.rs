@@ -14,6 +14,7 @@ use starling_runtime::value::{Encoded, Value};
 use crate::debugger;
 use crate::error::HostError;
 use crate::inputs::share_received;
+use crate::origin;
 use crate::outcome::Outcome;
 use crate::overlap::{self, Entry};
 use crate::plugins::sync::sync_blocking;
@@ -213,6 +214,9 @@ fn run_in_slot(
     let pinned =
         Reference::among(inputs).filter(|reference| reference.node == node.node() && PythonHost::threads().is_none());
     let worker = PythonWorker::of(&node);
+    if worker.finishing.is_current_task_ending() {
+        return Err(HostError::State("the cluster is closing".to_owned()));
+    }
     if pinned.is_some() {
         sync_blocking(host, &node, &worker)?;
     }
@@ -221,7 +225,7 @@ fn run_in_slot(
         ProcessRequirement::Any => Entry::MayJoin,
         _ => Entry::Rerun,
     };
-    let mut reruns = 0;
+    let (mut reruns, mut has_met_setup_failure) = (0, false);
     loop {
         let mut admission = overlap::admit(host, &node, &worker, entry)?;
         // If a run fails or unwinds, its slot is dropped, which aborts the task.
@@ -238,6 +242,32 @@ fn run_in_slot(
         }
         let set_up = slot.run_setup_calls();
         if set_up.is_ok() && host.end_if_outdated(slot.process()) {
+            continue;
+        }
+        if set_up.is_ok()
+            && slot.process().setup.has_failures()
+            && let Some(cause) = slot.setup_failure(origin::of_current_task(call))
+        {
+            // The cause may have passed, so the task gets one other process, which replaces this one. If that has just
+            // failed for another task, only a process that is already there is worth trying.
+            let origin = origin::of_current_task(call);
+            if has_met_setup_failure {
+                worker.setup.back_off(origin, Instant::now());
+            }
+            let may_replace = !worker.setup.is_backing_off(origin, Instant::now());
+            let is_movable = pinned.is_none() && !slot.process().is_thread() && !has_met_setup_failure;
+            let may_move = is_movable && (may_replace || has_idle_alternative(host, slot.process()));
+            if may_move && may_replace && slot.process().results.is_empty() {
+                slot.process().retire();
+            }
+            host.return_slot(slot);
+            if !may_move {
+                return Ok(Err(cause));
+            }
+            if requirement == ProcessRequirement::Any {
+                requirement = ProcessRequirement::WithoutFailures;
+            }
+            (entry, has_met_setup_failure) = (Entry::Alone, true);
             continue;
         }
         slot.process().fork.mark_used();
@@ -265,6 +295,12 @@ fn run_in_slot(
         entry = if slot.process().tasks_since_overlap().is_some() { Entry::Rerun } else { Entry::Alone };
         reruns += 1;
     }
+}
+
+/// True if an idle process, in which no setup call has failed, can run the tasks of this one.
+fn has_idle_alternative(host: &PythonHost, process: &Process) -> bool {
+    let fits = |other: &Arc<Process>| other.allocation == process.allocation && !other.setup.has_failures();
+    host.processes_on(process.worker.node).iter().any(|other| fits(other) && host.is_idle(other))
 }
 
 /// Checks that the process of a pinned input has the devices of the current task, if that requests any.

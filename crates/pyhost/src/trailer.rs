@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use crate::value::PyValue;
 
+/// The beginning of a buffer that was added for the trailer.
+pub(crate) const BUFFER_PREFIX: &[u8] = b"starling.trailer";
 const HAS_PICKLE: u8 = b'p';
 const HAS_TIME_LIMIT: u8 = b't';
 const IS_OBSERVED: u8 = b'k';
@@ -27,7 +29,7 @@ impl Trailer {
         // A large call comes as the last input.
         let pieces = inputs.last().filter(|_| call.pieces().is_empty()).map_or(call.pieces(), |call| call.pieces());
         // The other buffers are the user's data, unless one was added for the trailer.
-        let own = pieces.last().filter(|piece| piece.starts_with(b"starling.trailer")).or(pieces.first());
+        let own = pieces.last().filter(|piece| piece.starts_with(BUFFER_PREFIX)).or(pieces.first());
         let trailer = match own.map_or(&[][..], |piece| &piece[..]) {
             [inner @ .., _, _, _, _, IS_OBSERVED] => inner,
             trailer => trailer,

@@ -70,6 +70,11 @@ impl PyValue {
         &self.pieces
     }
 
+    /// Inserts a buffer at this position.
+    pub(crate) fn insert_piece(&mut self, index: usize, piece: Bytes) {
+        self.pieces.insert(index, Buffer(piece));
+    }
+
     /// Removes the last buffer, and returns it as a value.
     pub(crate) fn split_off_last(&mut self) -> PyValue {
         PyValue::new(self.pieces.pop().into_iter().collect())

@@ -85,7 +85,7 @@ impl QuorumRpc {
 }
 
 impl QuorumShared {
-    /// The latency of a member's disk. `None` if it does not answer, or speaks protocol 12.
+    /// The latency of a member's disk. `None` if it does not answer.
     pub(crate) fn disk_of(&self, node: NodeId) -> Option<DiskLatency> {
         if node == self.config.node {
             return Some(self.store.latency.current());

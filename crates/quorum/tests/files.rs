@@ -15,7 +15,8 @@ use std::time::Duration;
 use common::{Net, config, id, jobs_entry, wait_for_view};
 use futures::FutureExt;
 use starling_core::ids::{JobId, Term};
-use starling_core::ledger::{Entry, KeptEntry};
+use starling_core::ledger::KeptEntry;
+use starling_core::protocol::LedgerEntry;
 use starling_core::wire::KeptName;
 use starling_quorum::{Disk, MemoryDisk, ProposeError, Quorum, QuorumConfig, QuorumError};
 use tokio::time::{sleep, timeout};
@@ -141,8 +142,8 @@ async fn files_of_another_node_are_left_alone() {
 }
 
 /// An entry of approximately this size.
-fn large_entry(name: &str, bytes: usize) -> Entry {
-    Entry::Keep(Arc::new(KeptEntry {
+fn large_entry(name: &str, bytes: usize) -> LedgerEntry {
+    LedgerEntry::Keep(Arc::new(KeptEntry {
         name: KeptName::DataSet(name.to_owned()),
         job: JobId(1),
         label: "x".repeat(bytes),
@@ -420,11 +421,11 @@ async fn a_node_of_another_cluster_is_refused_and_both_sides_report_it() {
     let net = Net::default();
     let foreign_node = net.start(2, Box::new(MemoryDisk::new())).await.unwrap();
     foreign_node.bootstrap().await.unwrap();
-    foreign_node.propose(Entry::Founded(Term::before_founding(1, 0))).await.unwrap();
+    foreign_node.propose(LedgerEntry::Founded(Term::before_founding(1, 0))).await.unwrap();
     foreign_node.propose(jobs_entry(5)).await.unwrap();
     net.start(1, Box::new(MemoryDisk::new())).await.unwrap();
     net.node(1).bootstrap().await.unwrap();
-    net.node(1).propose(Entry::Founded(Term::before_founding(2, 0))).await.unwrap();
+    net.node(1).propose(LedgerEntry::Founded(Term::before_founding(2, 0))).await.unwrap();
     net.node(1).candidates(vec![(id(2), common::rank(2))]);
     let foreign_view = net.wait_for_view(2, |view| view.problem.is_some()).await;
     let problem = foreign_view.problem.unwrap();

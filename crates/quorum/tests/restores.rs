@@ -10,8 +10,7 @@ use std::time::{Duration, SystemTime};
 use common::storage::MemoryStorage;
 use common::{Net, config, id};
 use starling_core::ids::Term;
-use starling_core::ledger::Entry;
-use starling_core::protocol::LedgerState;
+use starling_core::protocol::{LedgerEntry, LedgerState};
 use starling_quorum::{BackupOrigin, MemoryDisk, QuorumConfig, found_anew};
 use tokio::time::sleep;
 
@@ -37,7 +36,7 @@ impl Machines {
         machines.start(&[1, 2, 3]).await;
         let leader = machines.net.node(1);
         leader.bootstrap().await.unwrap();
-        leader.propose(Entry::Founded(Term::before_founding(1, 0))).await.unwrap();
+        leader.propose(LedgerEntry::Founded(Term::before_founding(1, 0))).await.unwrap();
         leader.create_table(Term(1)).await.unwrap();
         leader.write_table(Term(1), vec![("a".into(), Some("1".into()))]).await.unwrap();
         sleep(SETTLE_TIME).await;

@@ -216,7 +216,6 @@ pub enum RegisterError {
 }
 
 /// A message that was not queued, with the reason.
-#[allow(clippy::exhaustive_structs)]
 pub struct Refused<M> {
     /// The message.
     pub message: M,

@@ -132,7 +132,6 @@ impl<A> fmt::Debug for Group<A> {
 
 /// The outcome of a message to a group.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Broadcast<A: Actor> {
     /// The members that the message is queued for.
     pub reached: Vec<RemoteAddr<A>>,

@@ -29,9 +29,6 @@
 //   flow                     queues and windows that both ends of a link use
 //   protocol                 what travels
 
-// Programs can name this crate's public types, so new ones must be able to grow.
-#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
-
 mod actors;
 mod addr;
 mod deadlock;

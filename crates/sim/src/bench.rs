@@ -1,6 +1,6 @@
 //! A microbenchmark of the scheduler state machine, without network or serialization. Simulated tasks take no time.
 //!
-//! Only `Scheduler::handle` is timed, over a task's lifecycle: submission, assignment, completion, client notification
+//! Only `Scheduler::apply` is timed, over a task's lifecycle: submission, assignment, completion, client notification
 //! and release.
 
 use std::collections::VecDeque;
@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_core::ids::{ClientId, JobId, KindId, NodeId, TaskId, Time, WorkerId};
-use starling_core::scheduler::{Config, Effects, Event, Scheduler};
+use starling_core::protocol::{ClientReply, Input, Outputs, WorkerMessage, WorkerOrder};
+use starling_core::scheduler::{Config, Scheduler};
 use starling_core::spec::{TaskOptions, TaskSpec};
-use starling_core::wire::{FromClient, FromWorker, KindInfo, ResultAt, ToClient, ToWorker, WorkerInfo};
+use starling_core::wire::{
+    FromClient, FromWorker, KindInfo, PROTOCOL_VERSION, ResultAt, ToClient, ToWorker, WorkerInfo,
+};
 
 /// The number of tasks in one submission.
 const SUBMIT_TASKS: u32 = 2048;
@@ -87,9 +90,9 @@ impl MergeBench {
 /// The scheduler state machine with simulated workers and a client.
 struct BenchDriver {
     scheduler_state: Scheduler,
-    effects: Effects,
+    effects: Outputs,
     /// The next messages of the workers.
-    inbox: VecDeque<(WorkerId, FromWorker)>,
+    inbox: VecDeque<(WorkerId, WorkerMessage)>,
     now: u64,
     scheduler_time: Duration,
     /// The number of `Finished` notifications that the client has received.
@@ -103,7 +106,7 @@ impl BenchDriver {
         let kind = KindInfo { kind: KIND, name: "bench::noop".into(), signature: "() -> u32".into() };
         BenchDriver {
             scheduler_state: Scheduler::new(Config { kinds: vec![kind], ..Config::default() }),
-            effects: Effects::default(),
+            effects: Outputs::default(),
             inbox: VecDeque::new(),
             now: 0,
             scheduler_time: Duration::ZERO,
@@ -114,12 +117,12 @@ impl BenchDriver {
     }
 
     /// Passes events to the machine and measures its time.
-    fn handle(&mut self, events: impl IntoIterator<Item = Event>) {
-        let events: Vec<Event> = events.into_iter().collect();
+    fn handle(&mut self, events: impl IntoIterator<Item = Input>) {
+        let events: Vec<Input> = events.into_iter().collect();
         let started = Instant::now();
         for event in events {
             self.now += 1;
-            self.scheduler_state.handle(Time(self.now), event, &mut self.effects);
+            self.scheduler_state.apply(Time(self.now), event, &mut self.effects);
         }
         self.scheduler_time += started.elapsed();
     }
@@ -135,12 +138,15 @@ impl BenchDriver {
                 nthreads: threads,
                 ..WorkerInfo::default()
             };
-            self.handle([Event::WorkerJoined { worker: WorkerId(number), info }]);
+            self.handle([Input::WorkerJoined { worker: WorkerId(number), info, protocol: PROTOCOL_VERSION }]);
         }
         let open = FromClient::OpenJob { name: "bench".into(), token: 0 };
-        self.handle([Event::ClientJoined { client: CLIENT }, Event::FromClient { client: CLIENT, message: open }]);
+        self.handle([
+            Input::ClientJoined { client: CLIENT },
+            Input::FromClient { client: CLIENT, message: open.into() },
+        ]);
         let opened = self.effects.to_clients.drain(..).find_map(|(_, message)| match message {
-            ToClient::JobOpened { job, .. } => Some(job),
+            ClientReply::Base(ToClient::JobOpened { job, .. }) => Some(job),
             _ => None,
         });
         self.effects.to_workers.clear();
@@ -150,16 +156,16 @@ impl BenchDriver {
     /// Starts the recording of a task stream.
     fn record(&mut self) {
         let message = FromClient::TaskStream { token: 0, since: u64::MAX };
-        self.handle([Event::FromClient { client: CLIENT, message }]);
+        self.handle([Input::FromClient { client: CLIENT, message: message.into() }]);
         self.effects.to_clients.clear();
     }
 
     fn submit(&mut self, job: JobId, tasks: Vec<TaskSpec>) -> Result<(), String> {
         let message = FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks };
-        self.handle([Event::FromClient { client: CLIENT, message }]);
+        self.handle([Input::FromClient { client: CLIENT, message: message.into() }]);
         self.apply_effects();
         let rejected = self.effects.to_clients.drain(..).find_map(|(_, message)| match message {
-            ToClient::Rejected { error, .. } => Some(error),
+            ClientReply::Base(ToClient::Rejected { error, .. }) => Some(error),
             _ => None,
         });
         rejected.map_or(Ok(()), |error| Err(error.to_string()))
@@ -169,7 +175,7 @@ impl BenchDriver {
     fn step(&mut self) -> bool {
         let messages = std::mem::take(&mut self.inbox);
         let had_messages = !messages.is_empty();
-        self.handle(messages.into_iter().map(|(worker, message)| Event::FromWorker { worker, message }));
+        self.handle(messages.into_iter().map(|(worker, message)| Input::FromWorker { worker, message }));
         self.apply_effects();
         had_messages
     }
@@ -177,6 +183,7 @@ impl BenchDriver {
     /// Performs the effects of the machine. Every assignment finishes at once.
     fn apply_effects(&mut self) {
         for (worker, message) in self.effects.to_workers.drain(..) {
+            let WorkerOrder::Base(message) = message else { continue };
             match message {
                 ToWorker::Compute(assignment) => {
                     let output = Bytes::copy_from_slice(&(assignment.inputs.len() as u32).to_le_bytes());
@@ -187,7 +194,7 @@ impl BenchDriver {
                         run_us: 1,
                         inline: assignment.inline_result.then_some(output),
                     };
-                    self.inbox.push_back((worker, finished));
+                    self.inbox.push_back((worker, finished.into()));
                 }
                 ToWorker::Free { .. } => self.freed += 1,
                 ToWorker::Worker { .. }
@@ -200,7 +207,7 @@ impl BenchDriver {
             }
         }
         self.effects.to_clients.retain(|(_, message)| match message {
-            ToClient::Finished { result, .. } => {
+            ClientReply::Base(ToClient::Finished { result, .. }) => {
                 self.finished += 1;
                 if let ResultAt::Inline(bytes) = result {
                     self.merge_result = Some(bytes.clone());
@@ -215,7 +222,7 @@ impl BenchDriver {
         let all: Vec<TaskId> = (0..count).map(|index| TaskId::new(job, index)).collect();
         for tasks in all.chunks(RELEASE_TASKS) {
             let message = FromClient::Release { tasks: tasks.to_vec() };
-            self.handle([Event::FromClient { client: CLIENT, message }]);
+            self.handle([Input::FromClient { client: CLIENT, message: message.into() }]);
             self.apply_effects();
         }
     }

@@ -6,9 +6,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use starling_core::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
-use starling_core::protocol::INPUT_SET;
-use starling_core::query::{Query, Report};
-use starling_core::share::Weight;
+use starling_core::protocol::{ClientMessage, ClientReply, INPUT_SET};
+use starling_core::share::{JobShare, Weight};
 use starling_core::spec::{PartOf, Requirements, TaskOptions, TaskSpec};
 use starling_core::wire::{FromClient, KeptName, SubmitError, ToClient};
 
@@ -271,16 +270,17 @@ impl SimClient {
 
     /// Reconnects under a new id, to the same scheduler or the next one. Returns the messages that resume the job.
     /// In-flight messages are lost.
-    pub(crate) fn resume(&mut self, id: ClientId, rng: &mut Rng) -> Vec<FromClient> {
+    pub(crate) fn resume(&mut self, id: ClientId, rng: &mut Rng) -> Vec<ClientMessage> {
         self.id = id;
         self.workers.clear();
         self.workers_seen.clear();
         self.pending_submissions.clear();
         self.pending_restores.clear();
         self.requests = Requests::default();
-        let Some(job) = self.job else { return vec![self.hello()] };
+        let Some(job) = self.job else { return vec![self.hello().into()] };
         let needed = self.oracle.resume(rng);
-        let mut messages = vec![FromClient::Resume { token: self.next_token(), job, name: format!("job of {id:?}") }];
+        let mut messages =
+            vec![FromClient::Resume { token: self.next_token(), job, name: format!("job of {id:?}") }.into()];
         messages.extend(self.weight_messages());
         let batch_max = *rng.pick(&[1, 10, 1_000]).unwrap_or(&10);
         let mut released = Vec::new();
@@ -307,16 +307,16 @@ impl SimClient {
                 }
             }
             let end = batches.peek().is_none().then_some(self.next_index);
-            messages.push(FromClient::Restore { job, token, tasks, values, failed, end });
+            messages.push(FromClient::Restore { job, token, tasks, values, failed, end }.into());
             if end.is_some() {
                 break;
             }
         }
         // The scheduler treats restored values as wanted.
-        messages.push(FromClient::Release { tasks: released });
+        messages.push(FromClient::Release { tasks: released }.into());
         // Earlier cancellations may have been lost with the link.
         let cancelled = needed.iter().filter(|index| self.oracle.is_cancelled(**index));
-        messages.push(FromClient::Cancel { tasks: cancelled.map(|index| TaskId::new(job, *index)).collect() });
+        messages.push(FromClient::Cancel { tasks: cancelled.map(|index| TaskId::new(job, *index)).collect() }.into());
         messages
     }
 
@@ -402,22 +402,21 @@ impl SimClient {
     }
 
     /// Sets a random weight.
-    pub(crate) fn set_weight(&mut self, rng: &mut Rng) -> Vec<FromClient> {
+    pub(crate) fn set_weight(&mut self, rng: &mut Rng) -> Vec<ClientMessage> {
         self.weight = rng.pick(&[1_u32, 2, 7, Weight::MAX.get()]).and_then(|weight| Weight::try_from(*weight).ok());
         self.weight_messages()
     }
 
     /// Sends the client's weight, if it has set one, and asks for the shares, which must show it.
-    fn weight_messages(&mut self) -> Vec<FromClient> {
+    fn weight_messages(&mut self) -> Vec<ClientMessage> {
         let (Some(job), Some(weight)) = (self.job, self.weight) else { return Vec::new() };
         let token = self.next_token();
         self.requests.insert(token, ClientRequest::Shares(weight));
-        vec![FromClient::set_weight(job, weight), FromClient::Query { token, query: Query::SHARES }]
+        vec![ClientMessage::SetWeight { job, weight }, ClientMessage::Shares { token }]
     }
 
     /// Fails unless the shares show the weight that the client had set when it asked for them.
-    fn check_shares(&mut self, token: u64, report: &Report) -> Result<(), String> {
-        let shares = report.as_shares().unwrap_or_default();
+    fn check_shares(&mut self, token: u64, shares: &[JobShare]) -> Result<(), String> {
         let reported_weight = shares.iter().find(|share| Some(share.job) == self.job).map(|share| share.weight);
         self.requests
             .record_response(token, |request| {
@@ -427,10 +426,10 @@ impl SimClient {
     }
 
     /// Asks to cancel the job of another client.
-    pub(crate) fn cancel_other(&mut self, job: JobId) -> FromClient {
+    pub(crate) fn cancel_other(&mut self, job: JobId) -> ClientMessage {
         let token = self.next_token();
         self.requests.insert(token, ClientRequest::CancelOther);
-        FromClient::cancel_any_job(token, job)
+        ClientMessage::CancelAnyJob { token, job }
     }
 
     /// Returns true if the client has set a weight.
@@ -520,7 +519,20 @@ impl SimClient {
     }
 
     /// Handles a message from the scheduler. An error describes the violated property.
-    pub fn on_scheduler_message(&mut self, message: ToClient, rng: &mut Rng) -> Result<Option<ClientEffect>, String> {
+    pub fn on_reply(&mut self, reply: ClientReply, rng: &mut Rng) -> Result<Option<ClientEffect>, String> {
+        match reply {
+            ClientReply::Base(message) => return self.on_base_message(message, rng),
+            ClientReply::Explained { token, explanation } => {
+                self.requests.record_response(token, |request| *request == ClientRequest::Explain(explanation.task))?;
+            }
+            ClientReply::Shares { token, shares } => self.check_shares(token, &shares)?,
+            ClientReply::Warning { .. } => {}
+            other => return Err(format!("an answer without a request: {other:?}")),
+        }
+        Ok(None)
+    }
+
+    fn on_base_message(&mut self, message: ToClient, rng: &mut Rng) -> Result<Option<ClientEffect>, String> {
         match message {
             ToClient::Worker { worker, .. } => {
                 self.workers.insert(worker);
@@ -549,12 +561,12 @@ impl SimClient {
             }
             ToClient::Failed { task, failure } => self.oracle.failed(task, &failure)?,
             ToClient::Recomputing { task } => self.oracle.recomputing(task)?,
-            ToClient::Explained { token, explanation } => {
-                self.requests.record_response(token, |request| *request == ClientRequest::Explain(explanation.task))?;
-            }
             ToClient::Done { token, problem, .. } => self.on_done(token, &problem)?,
-            ToClient::Report { token, report } => self.check_shares(token, &report)?,
-            ToClient::Jobs { .. } | ToClient::Kept { .. } | ToClient::TaskStream { .. } => {
+            ToClient::Explained { .. }
+            | ToClient::Report { .. }
+            | ToClient::Jobs { .. }
+            | ToClient::Kept { .. }
+            | ToClient::TaskStream { .. } => {
                 return Err(format!("an answer without a request: {message:?}"));
             }
             ToClient::WhoHas { token, holders } => {

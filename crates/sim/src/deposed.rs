@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::{ClientId, WorkerId};
-use starling_core::protocol::WorkerOrder;
-use starling_core::scheduler::{Effects, Event, Scheduler};
-use starling_core::wire::{FromClient, FromWorker, ToClient};
+use starling_core::protocol::{ClientMessage, ClientReply, Input, Outputs, WorkerMessage, WorkerOrder};
+use starling_core::scheduler::Scheduler;
 
 use crate::cluster::{SimCluster, SimEvent, SimLink, decode, encode};
 
@@ -35,50 +34,50 @@ impl SimCluster {
         let workers: Vec<WorkerId> = deposed.scheduler.workers().into_iter().map(|view| view.worker).collect();
         let clients: Vec<ClientId> = deposed.scheduler.jobs().into_iter().map(|view| view.client).collect();
         let event = match self.rng.below(4) {
-            0 | 1 => self.rng.pick(&workers).map(|worker| Event::WorkerLost { worker: *worker }),
-            2 => self.rng.pick(&clients).map(|client| Event::ClientLost { client: *client }),
-            _ => Some(Event::Tick),
+            0 | 1 => self.rng.pick(&workers).map(|worker| Input::WorkerLost { worker: *worker, blames_tasks: true }),
+            2 => self.rng.pick(&clients).map(|client| Input::ClientLost { client: *client }),
+            _ => Some(Input::Tick),
         };
         event.map_or(Ok(()), |event| self.step_deposed(event))
     }
 
     pub(crate) fn deliver_stale_from_worker(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
-        for message in decode::<FromWorker>(batch)? {
+        for message in decode::<WorkerMessage>(batch)? {
             if self.deposed.as_ref().is_some_and(|deposed| deposed.scheduler.worker(worker).is_some()) {
-                self.step_deposed(Event::FromWorker { worker, message })?;
+                self.step_deposed(Input::FromWorker { worker, message })?;
             }
         }
         Ok(())
     }
 
     pub(crate) fn deliver_stale_from_client(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
-        for message in decode::<FromClient>(batch)? {
-            self.step_deposed(Event::FromClient { client, message })?;
+        for message in decode::<ClientMessage>(batch)? {
+            self.step_deposed(Input::FromClient { client, message })?;
         }
         Ok(())
     }
 
-    fn step_deposed(&mut self, event: Event) -> Result<(), String> {
+    fn step_deposed(&mut self, event: Input) -> Result<(), String> {
         let now = self.scheduler_time();
         let Some(deposed) = &mut self.deposed else { return Ok(()) };
         self.report.count("deposed");
         let term = deposed.term;
-        let mut effects = Effects::default();
-        deposed.scheduler.handle(now, event, &mut effects);
+        let mut effects = Outputs::default();
+        deposed.scheduler.apply(now, event, &mut effects);
         for entry in std::mem::take(&mut effects.to_log) {
             let problem = "another scheduler leads".to_owned();
-            deposed.scheduler.handle(now, Event::NotLogged { entry, problem }, &mut effects);
+            deposed.scheduler.apply(now, Input::NotLogged { entry, problem, was_proposed: true }, &mut effects);
         }
         let mut to_workers: BTreeMap<WorkerId, Vec<WorkerOrder>> = BTreeMap::new();
         effects
             .to_workers
             .into_iter()
-            .for_each(|(worker, message)| to_workers.entry(worker).or_default().push(message.into()));
+            .for_each(|(worker, message)| to_workers.entry(worker).or_default().push(message));
         for (worker, batch) in to_workers {
             let batch = encode(&batch)?;
             self.send(SimLink::ToWorker(worker), SimEvent::ToWorker { worker, batch, term });
         }
-        let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
+        let mut to_clients: BTreeMap<ClientId, Vec<ClientReply>> = BTreeMap::new();
         effects
             .to_clients
             .into_iter()

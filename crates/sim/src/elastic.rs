@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_core::ids::{ClientId, JobId, KindId, NodeId, TaskId, Time, WorkerId};
-use starling_core::query::Query;
+use starling_core::protocol::{ClientMessage, ClientReply, Input, Outputs, WorkerOrder};
 use starling_core::scaling::{Autoscaler, Demand, ScalingPolicy};
-use starling_core::scheduler::{Config, Effects, Event, Scheduler};
+use starling_core::scheduler::{Config, Scheduler};
 use starling_core::spec::{TaskOptions, TaskSpec};
-use starling_core::wire::{Assignment, FromClient, FromWorker, InputAt, KindInfo, ToClient, ToWorker, WorkerInfo};
+use starling_core::wire::{
+    Assignment, FromClient, FromWorker, InputAt, KindInfo, PROTOCOL_VERSION, ToClient, ToWorker, WorkerInfo,
+};
 
 use crate::rng::Rng;
 
@@ -76,7 +78,7 @@ struct ElasticCluster {
     scheduler: Scheduler,
     autoscaler: Autoscaler,
     /// The events that the scheduler gets in the next step.
-    inbox: Vec<Event>,
+    inbox: Vec<Input>,
     group_workers: u64,
     nthreads: u32,
     /// The mean run time of a task.
@@ -105,7 +107,10 @@ impl ElasticCluster {
             step: 0,
             scheduler: Scheduler::new(Config { kinds, send_ahead: false, ..Config::default() }),
             autoscaler: Autoscaler::new("group", 0, policy),
-            inbox: vec![Event::ClientJoined { client: CLIENT }, Event::FromClient { client: CLIENT, message: open }],
+            inbox: vec![
+                Input::ClientJoined { client: CLIENT },
+                Input::FromClient { client: CLIENT, message: open.into() },
+            ],
             group_workers: rng.between(1, 3),
             nthreads: rng.between(1, 2) as u32,
             run_steps: rng.between(3, 3 * SECOND),
@@ -122,8 +127,8 @@ impl ElasticCluster {
         }
     }
 
-    fn send(&mut self, message: FromClient) {
-        self.inbox.push(Event::FromClient { client: CLIENT, message });
+    fn send(&mut self, message: impl Into<ClientMessage>) {
+        self.inbox.push(Input::FromClient { client: CLIENT, message: message.into() });
     }
 
     fn submit(&mut self) {
@@ -142,7 +147,7 @@ impl ElasticCluster {
             let tasks = self.results.extract_if(.., |task| task.index < self.first_held_index).collect();
             self.send(FromClient::Release { tasks });
             let target_us = self.autoscaler.policy.target_duration.as_micros() as u64;
-            self.send(FromClient::Query { token: 0, query: Query::demand(target_us) });
+            self.send(ClientMessage::Demand { token: 0, target_us });
             for _ in 0..SECOND {
                 self.step += 1;
                 if self.rng.chance(load_percent) {
@@ -156,16 +161,18 @@ impl ElasticCluster {
     }
 
     fn run_scheduler(&mut self) -> Result<(), String> {
-        let mut effects = Effects::default();
+        let mut effects = Outputs::default();
         for event in self.take_joining().into_iter().chain(self.inbox.drain(..)) {
-            self.scheduler.handle(Time(self.step * STEP_US), event, &mut effects);
+            self.scheduler.apply(Time(self.step * STEP_US), event, &mut effects);
         }
         effects.to_workers.into_iter().try_for_each(|(worker, message)| self.deliver_to_worker(worker, message))?;
         for (_, message) in effects.to_clients {
             match message {
-                ToClient::Finished { task, .. } => drop(self.results.insert(task)),
-                ToClient::Report { report, .. } if let Some(demand) = report.as_demand() => self.scale(&demand)?,
-                ToClient::Recomputing { .. } | ToClient::Failed { .. } | ToClient::Rejected { .. } => {
+                ClientReply::Base(ToClient::Finished { task, .. }) => drop(self.results.insert(task)),
+                ClientReply::Demand { demand, .. } => self.scale(&demand)?,
+                ClientReply::Base(
+                    ToClient::Recomputing { .. } | ToClient::Failed { .. } | ToClient::Rejected { .. },
+                ) => {
                     return Err(format!("the client has received {message:?}"));
                 }
                 _ => {}
@@ -174,14 +181,14 @@ impl ElasticCluster {
         Ok(())
     }
 
-    fn take_joining(&mut self) -> Vec<Event> {
+    fn take_joining(&mut self) -> Vec<Input> {
         let join = |(group, _)| {
             self.joined += 1;
             let (worker, name, mut node) = (WorkerId(self.joined), format!("{group}-{}", self.joined), [0; 32]);
             node[..4].copy_from_slice(&self.joined.to_le_bytes());
             self.workers.insert(worker, ModelWorker { group, ..ModelWorker::default() });
             let info = WorkerInfo { node: NodeId(node), name, nthreads: self.nthreads, ..WorkerInfo::default() };
-            Event::WorkerJoined { worker, info }
+            Input::WorkerJoined { worker, info, protocol: PROTOCOL_VERSION }
         };
         self.starting.extract_if(.., |(_, join_step)| *join_step <= self.step).map(join).collect()
     }
@@ -204,12 +211,12 @@ impl ElasticCluster {
             self.starting.extend((0..self.group_workers).map(|_| (group.clone(), join_step + self.rng.below(SECOND))));
         }
         // The decision is out of date when it arrives.
-        self.send(FromClient::shrink(plan.retire));
+        self.send(ClientMessage::Shrink { nodes: plan.retire });
         Ok(())
     }
 
-    fn deliver_to_worker(&mut self, id: WorkerId, message: ToWorker) -> Result<(), String> {
-        let Some(worker) = self.workers.get_mut(&id) else { return Ok(()) };
+    fn deliver_to_worker(&mut self, id: WorkerId, order: WorkerOrder) -> Result<(), String> {
+        let (Some(worker), WorkerOrder::Base(message)) = (self.workers.get_mut(&id), order) else { return Ok(()) };
         match message {
             ToWorker::Compute(assignment) => worker.queue.push_back(assignment),
             ToWorker::Acquire { inputs } => worker.copying.extend(inputs),
@@ -221,11 +228,11 @@ impl ElasticCluster {
                 let index = worker.queue.iter().position(|queued| queued.task == task);
                 let given = index.and_then(|index| worker.queue.remove(index)).is_some();
                 let message = FromWorker::StealAnswer { task, attempt, given };
-                self.inbox.push(Event::FromWorker { worker: id, message });
+                self.inbox.push(Input::FromWorker { worker: id, message: message.into() });
             }
             ToWorker::Leave if worker.queue.is_empty() && worker.running.is_empty() && worker.outputs.is_empty() => {
                 self.workers.remove(&id);
-                self.inbox.push(Event::WorkerLost { worker: id });
+                self.inbox.push(Input::WorkerLost { worker: id, blames_tasks: true });
             }
             ToWorker::Leave => return Err(format!("a worker of {} leaves with tasks or outputs", worker.group)),
             _ => {}
@@ -235,7 +242,8 @@ impl ElasticCluster {
 
     fn run_workers(&mut self) -> Result<(), String> {
         for (id, worker) in &mut self.workers {
-            let mut report = |message| self.inbox.push(Event::FromWorker { worker: *id, message });
+            let mut report =
+                |message: FromWorker| self.inbox.push(Input::FromWorker { worker: *id, message: message.into() });
             if let Some(InputAt { task, attempt, .. }) = worker.copying.pop_front() {
                 worker.outputs.insert(task);
                 report(FromWorker::Replica { task, attempt, frees_heard: worker.frees_heard });

@@ -7,29 +7,30 @@
 use std::collections::VecDeque;
 
 use starling_core::ids::{ClientId, JobId, Time};
-use starling_core::ledger::{Entry, Ledger};
-use starling_core::scheduler::{Event, Scheduler};
+use starling_core::protocol::{Input, LedgerEntry, LedgerState};
+use starling_core::scheduler::Scheduler;
 
 use crate::cluster::{SimCluster, SimEvent, SimLink, new_scheduler};
 
 /// The state of the simulated quorum.
 #[derive(Debug)]
 pub(crate) struct SimQuorum {
-    pub(crate) ledger: Ledger,
+    pub(crate) ledger: LedgerState,
     /// The proposed entries that are not yet committed.
-    proposed: VecDeque<Entry>,
+    proposed: VecDeque<LedgerEntry>,
 }
 
 impl SimQuorum {
     pub(crate) fn new() -> SimQuorum {
-        let jobs_below = Scheduler::jobs_below(JobId(0));
-        SimQuorum { ledger: Ledger { jobs_below, ..Ledger::default() }, proposed: VecDeque::new() }
+        let mut ledger = LedgerState::default();
+        ledger.apply(LedgerEntry::JobsBelow(Scheduler::jobs_below(JobId(0))));
+        SimQuorum { ledger, proposed: VecDeque::new() }
     }
 }
 
 impl SimCluster {
     /// Sends an entry of the scheduler to the ledger.
-    pub(crate) fn propose(&mut self, entry: Entry) {
+    pub(crate) fn propose(&mut self, entry: LedgerEntry) {
         self.report.count("proposed");
         self.quorum.proposed.push_back(entry);
         let term = self.term;
@@ -40,7 +41,7 @@ impl SimCluster {
     pub(crate) fn logged(&mut self) -> Result<(), String> {
         let Some(entry) = self.quorum.proposed.pop_front() else { return Ok(()) };
         self.quorum.ledger.apply(entry.clone());
-        self.step_scheduler(Event::Logged(entry))
+        self.step_scheduler(Input::Logged(entry))
     }
 
     /// A reading of a node's clock, which may be earlier than the one before.
@@ -88,13 +89,13 @@ impl SimCluster {
         self.depose(previous);
         self.term += 1;
         self.is_recovering = true;
-        let persisted_results: Vec<_> = self.quorum.ledger.kept.values().cloned().collect();
-        self.quorum.ledger.apply(Entry::JobsBelow(Scheduler::jobs_below(first_job_id)));
+        let restored = self.quorum.ledger.restored();
+        self.quorum.ledger.apply(LedgerEntry::JobsBelow(Scheduler::jobs_below(first_job_id)));
         self.orphans.clear();
         self.durability.on_scheduler_lost();
         self.read_consistency.begin_term();
-        for result in persisted_results {
-            self.step_scheduler(Event::Restored(result))?;
+        for input in restored {
+            self.step_scheduler(input)?;
         }
         let recovery_max_us = *self.rng.pick(&[5, 30, 100]).unwrap_or(&30) * self.plan.delay_max_us;
         let (term, delay) = (self.term, self.rng.between(1, recovery_max_us));

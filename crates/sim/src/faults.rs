@@ -2,6 +2,7 @@
 
 use starling_core::failure::TaskFailure;
 use starling_core::ids::{Attempt, ClientId, JobId, TaskId, WorkerId};
+use starling_core::protocol::WorkerMessage;
 use starling_core::wire::{FromClient, FromWorker, WorkerStatus};
 
 use crate::cluster::{SimCluster, SimEvent, SimLink, encode};
@@ -175,7 +176,7 @@ impl SimCluster {
             7 => FromWorker::Status(WorkerStatus { memory_bytes: u64::MAX, ..WorkerStatus::default() }),
             _ => FromWorker::Finished { task, attempt, nbytes: u64::MAX, run_us: u64::MAX, inline: None },
         };
-        let batch = encode(&vec![message])?;
+        let batch = encode(&vec![WorkerMessage::Base(message)])?;
         self.send(SimLink::FromWorker(worker), SimEvent::FromWorker { worker, batch });
         Ok(())
     }

@@ -5,6 +5,7 @@
 //!
 //! - after every event, the invariants of every state machine;
 //! - safety: no client receives a wrong value or an impossible outcome, and no guarantee is violated;
+//! - mixed clusters: a worker of the previous protocol receives only orders that it can decode;
 //! - liveness: after healing, every result that a client holds has an outcome and every request has a response;
 //! - leaks: after all results are released, no state remains.
 //!
@@ -151,6 +152,16 @@ mod tests {
         for counter in rare {
             assert!(coverage(counter) > 2, "{counter} was barely exercised: {total:?}");
         }
+    }
+
+    #[test]
+    fn workers_of_the_previous_protocol_compute_beside_those_of_the_current_one() {
+        let is_mixed = |seed: &u64| {
+            let counts = run_seed(*seed).unwrap().counts;
+            counts.contains_key("compute-on-previous") && counts.contains_key("compute-beside-previous")
+        };
+        let mixed_seeds = (0..12).filter(is_mixed).count();
+        assert!(mixed_seeds >= 4, "only {mixed_seeds} of 12 seeds have a mixed cluster");
     }
 
     #[test]

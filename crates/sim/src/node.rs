@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_core::failure::FailureCause;
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
-use starling_core::protocol::{WorkerEffects, WorkerEvent, WorkerOrder};
+use starling_core::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerMessage, WorkerOrder};
 use starling_core::registry::{Holding, Registry};
 use starling_core::spec::Requirements;
-use starling_core::wire::{FromWorker, ToWorker, WorkerInfo, WorkerStatus};
+use starling_core::wire::{FromWorker, PROTOCOL_VERSION, ToWorker, WorkerInfo, WorkerStatus};
 use starling_core::worker::{Config, Effect, Event, Execution, Outcome, TICK_US, Worker};
 
 use crate::check::inventory::ExpectedInventory;
@@ -84,9 +84,9 @@ pub(crate) struct SimNode {
     number: u8,
     config: Config,
     machine: Worker,
-    effects: Vec<Effect>,
+    effects: WorkerEffects,
     /// Messages to the scheduler that wait for the next batch.
-    outbox: Vec<FromWorker>,
+    outbox: Vec<WorkerMessage>,
     should_flush: bool,
     assignment_limits: BTreeMap<(TaskId, Attempt), AssignmentLimits>,
     /// Executions that wait for a thread.
@@ -131,7 +131,7 @@ impl SimNode {
                 .seeking()
                 .with_memory_limit(config.fetch_bytes_max.saturating_mul(16)),
             config,
-            effects: Vec::new(),
+            effects: WorkerEffects::default(),
             outbox: Vec::new(),
             should_flush: false,
             assignment_limits: BTreeMap::new(),
@@ -160,6 +160,12 @@ impl SimNode {
 
     pub(crate) fn number(&self) -> u8 {
         self.number
+    }
+
+    /// The protocol that the node speaks. As in a rolling upgrade, every second node has the previous one until its
+    /// first restart.
+    pub(crate) fn protocol(&self) -> u32 {
+        if self.number % 2 == 1 && self.incarnation == 0 { PROTOCOL_VERSION - 1 } else { PROTOCOL_VERSION }
     }
 
     pub(crate) fn machine(&self) -> &Worker {
@@ -197,24 +203,26 @@ impl SimNode {
         if let Event::Executed { task, .. } | Event::TakenBack { task, execution: Some(_), .. } = &event {
             self.expected_inventory.end(*task);
         }
-        self.machine.handle(now, event, &mut self.effects);
+        self.apply(now, WorkerEvent::Base(event));
+    }
+
+    fn apply(&mut self, now: Time, event: WorkerEvent) {
+        self.machine.apply(now, event, &mut self.effects);
         if !cfg!(debug_assertions) && self.machine.assignments_len() < 500 {
             self.machine.check_invariants();
         }
     }
 
     pub(crate) fn on_scheduler_message(&mut self, now: Time, order: WorkerOrder) {
-        let WorkerOrder::Base(message) = order else {
-            // The description of an input set has no effects.
-            return self.machine.apply(now, WorkerEvent::FromScheduler(order), &mut WorkerEffects::default());
-        };
-        if let ToWorker::Compute(assignment) = &message {
+        if let WorkerOrder::Base(ToWorker::Compute(assignment)) = &order {
             let timeout_us = u64::from(assignment.timeout_ms) * 1000;
             let limits = AssignmentLimits { requirements: assignment.requirements.clone(), timeout_us };
             self.assignment_limits.insert((assignment.task, assignment.attempt), limits);
         }
-        self.expected_inventory.on_scheduler_message(&message);
-        self.handle(now, Event::FromScheduler(message));
+        if let WorkerOrder::Base(message) = &order {
+            self.expected_inventory.on_scheduler_message(message);
+        }
+        self.apply(now, WorkerEvent::FromScheduler(order));
     }
 
     /// Passes a tick. Fails if a task runs much longer than its time limit.
@@ -224,9 +232,9 @@ impl SimNode {
             self.handle(now, Event::Tick);
         }
         let abandoned = |candidate: &RunningTask| {
-            self.effects.iter().any(|effect| {
+            self.effects.0.iter().any(|effect| {
                 let (task, attempt) = (candidate.timed.execution.task, candidate.timed.execution.attempt);
-                *effect == Effect::Abandon { task, attempt }
+                matches!(effect, WorkerEffect::Base(effect) if *effect == Effect::Abandon { task, attempt })
             })
         };
         let is_overdue = |candidate: &&RunningTask| {
@@ -279,17 +287,25 @@ impl SimNode {
         now: Time,
         plan: &SimPlan,
         rng: &mut Rng,
-    ) -> Result<(Vec<FromWorker>, Vec<ScheduledAction>), String> {
+    ) -> Result<(Vec<WorkerMessage>, Vec<ScheduledAction>), String> {
         let mut actions = Vec::new();
         // Handling an effect may produce more effects.
-        while !self.effects.is_empty() {
-            for effect in std::mem::take(&mut self.effects) {
-                match effect {
-                    Effect::ToScheduler(message) => {
+        while !self.effects.0.is_empty() {
+            for effect in std::mem::take(&mut self.effects.0) {
+                let effect = match effect {
+                    WorkerEffect::Base(effect) => effect,
+                    WorkerEffect::ToScheduler(message) => {
                         self.send_to_scheduler(message)?;
                         self.should_flush = true;
+                        continue;
                     }
-                    Effect::ToSchedulerSoon(message) => self.send_to_scheduler(message)?,
+                };
+                match effect {
+                    Effect::ToScheduler(message) => {
+                        self.send_to_scheduler(message.into())?;
+                        self.should_flush = true;
+                    }
+                    Effect::ToSchedulerSoon(message) => self.send_to_scheduler(message.into())?,
                     Effect::Fetch { .. } if self.is_paused => {
                         return Err(format!("node {} fetches while it is paused", self.number));
                     }
@@ -345,7 +361,9 @@ impl SimNode {
     /// Lists more outputs in the registry than the scheduler asks for, so that searches find something.
     fn publish_random_outputs(&mut self, rng: &mut Rng) {
         for message in &self.outbox {
-            let (FromWorker::Finished { task, attempt, .. } | FromWorker::Replica { task, attempt, .. }) = message
+            let WorkerMessage::Base(
+                FromWorker::Finished { task, attempt, .. } | FromWorker::Replica { task, attempt, .. },
+            ) = message
             else {
                 continue;
             };
@@ -356,13 +374,15 @@ impl SimNode {
         }
     }
 
-    fn send_to_scheduler(&mut self, message: FromWorker) -> Result<(), String> {
+    fn send_to_scheduler(&mut self, message: WorkerMessage) -> Result<(), String> {
         if self.registration.is_none() {
             return Err(format!("node {} has no scheduler, but sends {message:?}", self.number));
         }
-        self.expected_inventory
-            .on_worker_message(&message, &self.store)
-            .map_err(|error| format!("node {}: {error}", self.number))?;
+        if let WorkerMessage::Base(message) = &message {
+            self.expected_inventory
+                .on_worker_message(message, &self.store)
+                .map_err(|error| format!("node {}: {error}", self.number))?;
+        }
         self.outbox.push(message);
         Ok(())
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::{ClientId, TaskId};
-use starling_core::scheduler;
+use starling_core::protocol::Input;
 use starling_core::wire::{FromClient, ToClient};
 
 use crate::check::data_locations;
@@ -65,7 +65,7 @@ impl SimCluster {
         if delete_responses.iter().filter(is_done).count() != count {
             return Err(format!("{count} kept jobs or data sets should be forgotten: {delete_responses:?}"));
         }
-        self.step_scheduler(scheduler::Event::ClientLost { client: id })?;
+        self.step_scheduler(Input::ClientLost { client: id })?;
         self.run_until_idle()
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use starling_core::failure::FailureCause;
+use starling_core::protocol::ClientReply;
 use starling_core::wire::{FromWorker, ResultAt, ToClient, ToWorker};
 
 /// The counts of a successful run.
@@ -73,7 +74,13 @@ pub(crate) fn from_worker_counter(message: &FromWorker) -> &'static str {
     }
 }
 
-pub(crate) fn to_client_counter(message: &ToClient) -> &'static str {
+pub(crate) fn to_client_counter(reply: &ClientReply) -> &'static str {
+    let message = match reply {
+        ClientReply::Base(message) => message,
+        ClientReply::Explained { .. } => return "explained",
+        ClientReply::Shares { .. } => return "shares",
+        _ => return "other",
+    };
     match message {
         ToClient::Rejected { .. } => "rejected",
         ToClient::Recomputing { .. } => "recomputing",
@@ -86,8 +93,6 @@ pub(crate) fn to_client_counter(message: &ToClient) -> &'static str {
             FailureCause::Store { .. } => "store-full",
             _ => "task-failed",
         },
-        ToClient::Explained { .. } => "explained",
-        ToClient::Report { .. } => "shares",
         ToClient::Done { problem, .. } if problem.is_empty() => "done",
         ToClient::Done { .. } => "not-done",
         _ => "other",

@@ -5,7 +5,7 @@
 #     kubectl logs --follow job/starling-script    # once its pod has started
 #     kubectl delete job,configmap starling-script
 #
-# Replace `starling:0.5.0` with your image.
+# Replace `starling:0.6.0` with your image.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -28,7 +28,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: script
-          image: starling:0.5.0
+          image: starling:0.6.0
           command: [python, -u, -m, starling, /script/main.py]
           env:
             - {name: DASK_SCHEDULER_ADDRESS, value: "tcp://starling:8786"}

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use starling::core::explain::{ObstacleKind, Why};
-use starling::core::ids::TaskId;
+use starling::inspect::{ObstacleKind, TaskId, Why};
 use starling::{
     ClientError, Cluster, ConnectOptions, FailureCause, Future, LocalOptions, Node, NodeConfig, NodeRole, Stopped, mesh,
 };

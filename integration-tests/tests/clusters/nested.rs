@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use starling::core::explain::Why;
-use starling::core::spec::{Amount, Resources};
+use starling::inspect::{Amount, Resources, Why};
 use starling::{ClientError, Cluster, ClusterError, FailureCause, LocalOptions, block_on, task};
 use starling_integration_tests::tasks;
 

@@ -110,7 +110,7 @@ impl Session {
                 vec![format!("COPY ({rows}) TO '{directory}/' STORED AS {format} {replace}")]
             }
             Statement::ReplacePartitions => {
-                // Nothing in the names of partitioned Arrow files shows who wrote them, so they are never replaced.
+                // Arrow's partitions cover the writes that add to existing files.
                 let options = if format == "arrow" { "OPTIONS (existing_files append)" } else { replace };
                 vec![format!("COPY ({rows}) TO '{directory}/' STORED AS {format} PARTITIONED BY (k) {options}")]
             }

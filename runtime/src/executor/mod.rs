@@ -67,7 +67,6 @@ const EXTRA_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The identity of a running task, and the extension that its executor was given.
 #[derive(Clone)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskContext {
     /// The task's id.
     pub task: TaskId,

@@ -15,7 +15,6 @@ use crate::os::proc::{MountInfo, ProcFs, ProcessCGroup, ProcessStatus, SoftLimit
 
 /// The cause of a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum LimitedBy {
     /// The size of the machine's memory.
     Machine,
@@ -40,7 +39,6 @@ pub type Limit = (u64, LimitedBy);
 
 /// The memory limits that the system sets for a process. A limit that does not exist or cannot be read is `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct SystemLimits {
     /// The minimum of physical memory and the cgroup limits. Other processes may use some of it.
     pub shared: Option<Limit>,

@@ -16,7 +16,6 @@ pub struct TaskProcessMemory {
 
 /// The memory that a worker uses, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerUse {
     /// The total, including task subprocesses.
     pub total: u64,

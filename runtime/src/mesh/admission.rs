@@ -46,10 +46,7 @@ pub(crate) enum Plane {
 #[non_exhaustive]
 pub enum Refusal {
     /// The nodes have no version in common.
-    #[error(
-        "it speaks protocol version {theirs}, this node {ours}: run the same release on both, or upgrade by one protocol \
-         version at a time"
-    )]
+    #[error("it speaks protocol version {theirs}, this node {ours}: {}", upgrade_advice(*.ours, *.theirs))]
     Version {
         /// The protocol version of this node.
         ours: u32,
@@ -98,9 +95,17 @@ pub enum Refusal {
         command = command_name()
     )]
     Rotated,
-    /// Never returned, since every supported protocol has tickets.
-    #[error("it runs a release without tickets: upgrade it first")]
-    NoTickets,
+    /// The other node runs the previous release, and is connected to an even older node.
+    #[error("its cluster has nodes that are older than {PREVIOUS_RELEASE}: upgrade them to {PREVIOUS_RELEASE} first")]
+    OutdatedCluster,
+}
+
+fn upgrade_advice(ours: u32, theirs: u32) -> String {
+    if theirs < ours {
+        format!("upgrade the other node to {PREVIOUS_RELEASE} first")
+    } else {
+        "upgrade this node, one release at a time".to_owned()
+    }
 }
 
 /// The error of a failed handshake.
@@ -126,6 +131,17 @@ const HELLO_BYTES: usize = MAGIC.len() + 4 + 1 + 1 + 32;
 
 /// The earliest protocol that this release speaks.
 const PROTOCOL_PREVIOUS: u32 = PROTOCOL_VERSION - 1;
+/// The oldest release that works with this one.
+pub const PREVIOUS_RELEASE: &str = "0.5.0";
+
+/// Fails unless this release speaks the protocol of a peer.
+pub(crate) fn check_protocol(protocol: u32) -> Result<(), Refusal> {
+    if (PROTOCOL_PREVIOUS..=PROTOCOL_VERSION).contains(&protocol) {
+        Ok(())
+    } else {
+        Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: protocol })
+    }
+}
 
 /// The prefix of a dialer's nonce if it also supports the version after the one in its hello. A listener that does not
 /// know the prefix treats it as random bytes.
@@ -200,8 +216,8 @@ enum Prover {
     Listener,
 }
 
-/// A proof of the secret or of a ticket. The prover's [`Process`] follows it, where protocol 12 ignores it. The
-/// length of both precedes them, in one byte.
+/// A proof of the secret or of a ticket. The prover's [`Process`] follows it. The length of both precedes them, in one
+/// byte.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Proof {
     /// `None` if the signature is made with the secret.
@@ -321,9 +337,7 @@ pub(crate) async fn dial(
     write_hello(io, &local_hello).await?;
     let theirs = read_hello(io).await?;
     let version = theirs.version;
-    if !(PROTOCOL_PREVIOUS..=PROTOCOL_VERSION).contains(&version) {
-        return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }.into());
-    }
+    check_protocol(version)?;
     local_hello.check_secret(&theirs)?;
     let transcript = Transcript {
         keyring,

@@ -56,7 +56,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A control stream to another node.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Link {
     /// The node at the other end.
     pub peer: NodeId,
@@ -90,7 +89,6 @@ impl Link {
 
 /// The reason why a frame was not queued. It was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum LinkError {
     /// The link is closed; open another one.
     #[error("the link is closed")]

@@ -76,7 +76,7 @@ pub use access::{Access, AccessReport, LinkTerms};
 pub use accounts::{Budget, Offence, PeerAccount};
 pub(crate) use addr::{ADDRS_MAX, host_and_port};
 pub use addr::{DEFAULT_PORT, node_of, parse_addr, peer_of};
-pub use admission::Refusal;
+pub use admission::{PREVIOUS_RELEASE, Refusal};
 pub use error::MeshError;
 #[doc(hidden)]
 pub use in_process::link_in_memory;
@@ -96,7 +96,6 @@ use crate::value::Encoded;
 
 /// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Role {
     /// Schedules tasks, and takes precedence over `Auto` members as leader.
     Scheduler,
@@ -112,7 +111,6 @@ pub enum Role {
 
 /// The data that a member announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct MemberInfo {
     /// A display name of at most 128 bytes.
     pub name: String,
@@ -126,7 +124,6 @@ pub struct MemberInfo {
 
 /// A live member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Member {
     /// The member's id.
     pub node: NodeId,
@@ -152,7 +149,6 @@ pub enum DownReason {
 
 /// The limits of a mesh, the same on every node of a cluster.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct MeshLimits {
     /// The largest frame of a link, in bytes.
     pub frame_bytes_max: usize,
@@ -217,7 +213,6 @@ impl Default for MeshLimits {
 
 /// The configuration of a mesh.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct MeshConfig {
     /// The node's identity, an ed25519 key; `None` to generate one.
     pub keypair: Option<Keypair>,
@@ -248,7 +243,6 @@ pub trait BlockStore: Send + Sync + 'static {
 
 /// An event that the mesh reports to its owner.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum MeshEvent {
     /// A member has joined or come back, or its incarnation, data or addresses have changed.
     MemberUp(Member),
@@ -266,6 +260,9 @@ pub enum MeshEvent {
         /// The message that the peer sent on opening the link.
         hello: Bytes,
     },
+    /// A peer that is older than [`PREVIOUS_RELEASE`] opened a link through a relay. The link must not be served, but
+    /// the owner may send the reason before it drops the link.
+    OutdatedLink(Link),
     /// A peer that connected was not admitted. The event is for the log, and is left out if too many events wait.
     Refused {
         /// The peer's address.

@@ -1,7 +1,8 @@
 //! Opens streams to a node, directly or through a relay when neither end can dial the other.
 //!
 //! The relay copies opaque bytes with bounded buffers. Its claim about a stream's origin is trusted up to the relay's
-//! own access level. A stream passes through at most one relay.
+//! own access level. A stream passes through at most one relay. A relay of the previous release admits peers that are
+//! too old for this one, so both ends check the protocol themselves.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
 use super::access::{Access, Admitted};
-use super::admission::Plane;
+use super::admission::{Plane, check_protocol};
 use super::net::{BULK, Conn, LINK, OpenError, RELAY};
 use super::shared::MeshShared;
 use super::usage::CountedStream;
@@ -101,7 +102,10 @@ pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamServi
     };
     for relay in shared.relay_candidates(node).into_iter().take(RELAY_ATTEMPTS_MAX) {
         match open_via_relay(shared, relay, node, service).await {
-            Ok(opened) => return Ok(opened),
+            Ok(opened) => {
+                let refused = |refusal| MeshError::Refused { at: format!("node {node}"), refusal };
+                return check_protocol(opened.peer.protocol).map(|()| opened).map_err(refused);
+            }
             Err(error) => tracing::debug!(%node, %relay, %error, "relaying failed"),
         }
     }
@@ -173,7 +177,10 @@ pub(crate) async fn serve(
     let account = account.relaying_for(origin);
     match service {
         StreamService::Link => accept_link(shared, origin, admitted, account, stream).await,
-        StreamService::Bulk => bulk::serve(shared, origin, admitted, account, None, stream).await,
+        StreamService::Bulk => match check_protocol(admitted.protocol) {
+            Ok(()) => bulk::serve(shared, origin, admitted, account, None, stream).await,
+            Err(refusal) => account.report(Offence::Refused, &refusal),
+        },
     }
 }
 
@@ -187,7 +194,16 @@ pub(crate) async fn accept_link(
 ) {
     let mut link = shared.link(stream, peer, admitted, account.clone());
     match link::unless_stalled(HEADER_TIMEOUT, link.rx.recv_hello()).await {
-        Some(Some(hello)) => drop(shared.inbound_events.send(MeshEvent::Link { link, hello }).await),
+        Some(Some(hello)) => {
+            let event = match check_protocol(admitted.protocol) {
+                Ok(()) => MeshEvent::Link { link, hello },
+                Err(refusal) => {
+                    account.report(Offence::Refused, &refusal);
+                    MeshEvent::OutdatedLink(link)
+                }
+            };
+            drop(shared.inbound_events.send(event).await);
+        }
         Some(None) => {}
         None => account.report(Offence::Stalled, &"timed out waiting for a link's first frame; closing the link"),
     }
@@ -254,3 +270,7 @@ pub(super) async fn read_header<H: DeserializeOwned>(stream: &mut (impl AsyncRea
     stream.read_exact(&mut body).await?;
     postcard::from_bytes(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
+
+#[cfg(test)]
+#[path = "relay_tests.rs"]
+mod tests;

@@ -44,9 +44,9 @@ pub(crate) enum PeerMsg {
     /// The receiver's ticket is no longer valid, and the sender is closing the connection.
     #[serde(rename = "Dismissed")]
     TicketInvalid(TicketInvalidation),
-    /// The process that is described here has the receiver's identity, and keeps it. Since protocol 13.
+    /// The process that is described here has the receiver's identity, and keeps it.
     Duplicate { original: String },
-    /// Whether the sender is connected to a node of an earlier protocol, other than a client. Since protocol 15.
+    /// Whether the sender is connected to a node of protocol 14, other than a client. Only 0.5.0 sends this.
     HasEarlierPeer(bool),
 }
 

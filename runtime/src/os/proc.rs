@@ -97,7 +97,6 @@ impl<'a> ProcFs<'a> {
 
 /// The limits that `ulimit` sets. `None` is unlimited or unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct SoftLimits {
     /// `ulimit -v`.
     pub address_space_bytes: Option<u64>,

@@ -35,7 +35,6 @@ const TREE_MAX: usize = 4096;
 
 /// The resources that processes use.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ProcessUse {
     /// Resident bytes. Shared memory counts once, and file-backed pages do not count.
     pub memory_bytes: u64,

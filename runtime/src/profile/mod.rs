@@ -50,7 +50,6 @@ const WAITING_FRAME: &str = "(waits)";
 const NO_SAMPLER: &str = "stacks are sampled on x86-64 Linux only";
 
 /// A kind of task whose code runs in other processes. The crate that has such tasks submits this to `inventory`.
-#[allow(clippy::exhaustive_structs)]
 pub struct ForeignTasks {
     /// The proxy task, which only waits for its process and is not sampled here.
     pub task: &'static TaskDef,

@@ -19,7 +19,6 @@ const OTHER_STACKS: &str = "(other stacks)";
 
 /// The functions in which running tasks have spent their time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Profile {
     /// The number of samples. A task that runs for a second gives about a hundred.
     pub samples: u64,
@@ -29,7 +28,6 @@ pub struct Profile {
 
 /// A stack that tasks had when they were sampled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ProfileStack {
     /// The task's function.
     pub function: String,

@@ -160,7 +160,6 @@ fn exposed_access(mode: &u32) -> &'static str {
 
 /// Where a secret was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum SecretSource {
     /// The file that `--secret-file` names.
     File(PathBuf),
@@ -376,7 +375,6 @@ fn check_mode(path: &Path, metadata: &fs::Metadata) -> Result<(), SecretError> {
 
 /// The access that users other than the owner have to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Exposure {
     /// Others have no access, or only the group to which root gives it.
     None,

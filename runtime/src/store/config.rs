@@ -16,7 +16,6 @@ use crate::memory::SystemLimits;
 /// A fraction of 0 switches its threshold off; a `limit` of 0 switches all of them off, and nothing is spilled.
 /// `refuse` falls back to the limit itself. If it is infinite, the worker may exceed its limit.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct MemoryConfig {
     /// The limit in bytes; 0 for none.
     pub limit: u64,
@@ -60,7 +59,6 @@ impl Default for MemoryConfig {
 
 /// Errors of a [`MemoryConfig`].
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum MemoryConfigError {
     /// The value of a threshold is not a fraction from 0 to 1.
     #[error("--memory-{name} {value} is not a fraction of the memory limit: give a number from 0 to 1, such as 0.6")]

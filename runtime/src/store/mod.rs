@@ -118,7 +118,6 @@ struct StoredValue {
 
 /// Errors of storing and getting a value. Nothing was changed.
 #[derive(Clone, Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum StoreError {
     /// The value does not fit, and nothing can be spilled. Free some values, or run with a larger memory limit.
     #[error(
@@ -192,7 +191,6 @@ impl From<StoreError> for FailureCause {
 
 /// Errors of starting a store. A failed start leaves nothing behind.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum StoreStartError {
     /// The thresholds are invalid.
     #[error(transparent)]

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use starling_codec::Form;
 use starling_core::failure::FailureCause;
 use starling_core::ids::TaskId;
 
@@ -16,7 +15,6 @@ use crate::value::{CodecError, Data, Encoded, LiveValue, Value};
 
 /// An argument in a task's payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Arg {
     /// The encoded value.
     Value(Encoded),
@@ -57,7 +55,6 @@ pub trait IntoArg<T> {
 
 /// An output that an argument refers to.
 #[derive(Clone)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Input {
     /// A submitted task's output.
     Future(Arc<FutureInner>),
@@ -73,8 +70,6 @@ pub struct ArgList {
     pub(super) args: Vec<Arg>,
     pub(super) inputs: Vec<Input>,
     pub(super) error: Option<CodecError>,
-    /// The type of the first argument that is encoded by name.
-    pub(super) named_type: Option<&'static str>,
 }
 
 impl ArgList {
@@ -82,12 +77,7 @@ impl ArgList {
     /// is submitted.
     fn value<T: Data, V: Serialize + ?Sized>(&mut self, value: &V) {
         match Encoded::checked::<T, V>(value) {
-            Ok(encoded) => {
-                if Form::of(&encoded.head).naming().is_some() {
-                    self.named_type.get_or_insert(std::any::type_name::<T>());
-                }
-                self.args.push(Arg::Value(encoded));
-            }
+            Ok(encoded) => self.args.push(Arg::Value(encoded)),
             Err(error) => {
                 self.error.get_or_insert(error);
             }

@@ -7,7 +7,6 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_codec::EncodeError;
 use starling_core::allocation::CORES;
 use starling_core::failure::FailureCause;
 use starling_core::label::label_text;
@@ -80,7 +79,6 @@ impl<R> IntoCall<R> for Call<R> {
 
 /// A call without the type of its output, for the client.
 #[derive(Clone)]
-#[allow(clippy::exhaustive_structs)]
 pub struct CallParts {
     /// The function.
     pub def: &'static TaskDef,
@@ -344,10 +342,6 @@ impl UntypedCall {
     fn into_parts(mut self) -> Result<CallParts, ClientError> {
         if let Some(error) = self.args.error {
             return Err(error.into());
-        }
-        // The call may be older than the connection to its cluster.
-        if let Some(type_name) = self.args.named_type.filter(|_| !starling_codec::is_upgraded()) {
-            return Err(crate::value::checked::encode_error(EncodeError::NotUpgraded, type_name).into());
         }
         let name = self.def.name;
         self.options.requirements =

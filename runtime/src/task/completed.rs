@@ -180,7 +180,6 @@ impl<T> fmt::Debug for Wait<T> {
 
 /// The outcome of a wait. Each list has the order in which the futures were given.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Waited<T> {
     /// The futures that are done, successfully or not.
     pub done: Vec<Future<T>>,

@@ -21,7 +21,6 @@ const TITLE_CHARS_MAX: usize = 60;
 
 /// Errors of drawing a graph. No file is left of it.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum DrawError {
     /// The file's extension names no known format.
     #[error("{} has no known extension: give .svg, or .dot for Graphviz", .0.display())]

@@ -15,7 +15,6 @@ use crate::value::{CodecError, Data, Value};
 
 /// Errors of submitting tasks and of getting their results.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ClientError {
     /// The task or one of its dependencies failed. Resubmitting may help.
     #[error(transparent)]
@@ -116,7 +115,6 @@ pub enum ClientError {
 
 /// The state of a future, as far as its client knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FutureStatus {
     /// Its task has not finished.
     Pending,

@@ -52,7 +52,6 @@ pub struct Graph {
 }
 
 /// A graph without the types of its outputs, for the client.
-#[allow(clippy::exhaustive_structs)]
 pub struct GraphParts {
     /// The tasks.
     pub graph: TaskGraph,

@@ -18,7 +18,6 @@ const LISTED_NAMES_MAX: usize = 8;
 const ARGUMENT_CHARS_MAX: usize = 60;
 
 /// The functions for calls of a task with arguments in JSON. Written by the macro.
-#[allow(clippy::exhaustive_structs)]
 pub struct JsonEntry {
     /// The parameters of the task.
     pub parameters: &'static [JsonParameter],
@@ -27,7 +26,6 @@ pub struct JsonEntry {
 }
 
 /// A parameter of a task. Written by the macro.
-#[allow(clippy::exhaustive_structs)]
 pub struct JsonParameter {
     /// The parameter's name.
     pub name: &'static str,
@@ -39,7 +37,6 @@ pub struct JsonParameter {
 
 /// Errors of reading an argument from JSON.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum JsonArgumentError {
     /// The text is not JSON, or that of another type.
     #[error(transparent)]
@@ -51,7 +48,6 @@ pub enum JsonArgumentError {
 
 /// Errors of writing a result as JSON. The result itself can still be used.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum JsonResultError {
     /// JSON cannot express the value, such as a map whose keys are not strings, numbers or booleans.
     #[error("a value of type {type_name} cannot be written as JSON: {source}")]
@@ -74,7 +70,6 @@ pub enum JsonResultError {
 
 /// Errors of making a call from a name and arguments in JSON. Nothing was submitted.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum JsonCallError {
     /// The program has no task of this name, nor one whose path ends in it.
     #[error("this program has no task {name}: {}", format_suggestion(.known))]
@@ -135,7 +130,6 @@ pub enum JsonCallError {
 
 /// Problems of a string that should be a JSON array.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ArrayProblem {
     /// The text begins with something else.
     #[error("it does not begin with [")]

@@ -42,7 +42,6 @@ use starling_core::wire::KindInfo;
 use crate::value::Value;
 
 /// A function of the binary that can be run as a task. Written by the macros.
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskDef {
     /// The function's path; for a closure also its line and column.
     pub name: &'static str,
@@ -57,7 +56,6 @@ pub struct TaskDef {
 }
 
 /// A definition that is linked into the binary. Written by the macros.
-#[allow(clippy::exhaustive_structs)]
 pub struct Linked(pub &'static TaskDef);
 
 inventory::collect!(Linked);
@@ -101,7 +99,6 @@ const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
 pub type CallFn = Arc<dyn Fn(&mut TaskArgs) -> Result<Value, FailureCause> + Send + Sync>;
 
 /// The ways to run a function.
-#[allow(clippy::exhaustive_structs)]
 pub struct Entries {
     /// Runs it once, as a task.
     pub call: CallFn,
@@ -110,7 +107,6 @@ pub struct Entries {
 }
 
 /// A function, ready to run.
-#[allow(clippy::exhaustive_structs)]
 pub struct Task {
     /// The definition of the function.
     pub def: &'static TaskDef,
@@ -126,7 +122,6 @@ pub struct Tasks {
 /// Two different functions have the same id. Rename one of them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the tasks {one} and {other} have the same id: rename one of them")]
-#[allow(clippy::exhaustive_structs)]
 pub struct SameKind {
     /// The name of one function.
     pub one: String,

@@ -51,9 +51,7 @@ fn finish(
             append_layout(&mut head, schema.layout());
             Ok(Encoded { head: head.into(), buffers })
         }
-        None => {
-            Ok(Encoded { head: encode_by_name(schema, value, Names::in_cluster(false))?.into(), buffers: Vec::new() })
-        }
+        None => Ok(Encoded { head: encode_by_name(schema, value, Names::IfNeeded)?.into(), buffers: Vec::new() }),
     }
 }
 
@@ -90,7 +88,7 @@ pub(super) fn write<T: Data>(value: &T, out: &mut dyn Write) -> Result<Vec<Bytes
             (Encoded::write(value, out)?, schema.layout().map(|layout| layout_trailer(layout, head_bytes)))
         }
         None => {
-            let head = encode_by_name(schema, value, Names::in_cluster(false));
+            let head = encode_by_name(schema, value, Names::IfNeeded);
             (Vec::new(), Some(head.map_err(|error| encode_error(error, type_name))?))
         }
     };
@@ -162,7 +160,7 @@ impl ListEncoder {
             self.checked.iter().filter_map(|element| element.as_checked()).unzip();
         if self.needs_names {
             let _scope = BufferModeGuard::enter(BufferMode::InBand);
-            let head = encode_list_by_name(schemas[0], &elements, Names::in_cluster(false));
+            let head = encode_list_by_name(schemas[0], &elements, Names::IfNeeded);
             let head = head.map_err(|error| encode_error(error, (*self.checked[0]).type_name()))?;
             return Ok(Encoded { head: head.into(), buffers: Vec::new() });
         }

@@ -34,7 +34,6 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Data for T
 
 /// Errors of encoding and decoding a value. Nothing was changed, and a retry fails in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum CodecError {
     /// The value's `Serialize` failed, or postcard has no encoding for the value.
     #[error("a value of type {type_name} cannot be encoded: {source}")]
@@ -82,7 +81,6 @@ pub enum CodecError {
 
 /// A serialized value, as it is transferred and spilled. The buffers are out of band.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Encoded {
     /// The postcard encoding, in which each [`Buffer`] is replaced by its number.
     pub head: Bytes,
@@ -204,7 +202,6 @@ impl Drop for BufferModeGuard {
 ///
 /// Encoding a `Vec<u8>` in a task's argument or result takes about a millisecond per MiB; a `Buffer` is free.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Buffer(pub Bytes);
 
 impl std::ops::Deref for Buffer {
@@ -345,7 +342,6 @@ impl<T: Data> LiveValue for T {
 
 /// A value, live or encoded. Cloning shares it.
 #[derive(Clone)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Value {
     /// An object in memory.
     Live(Arc<dyn LiveValue>),

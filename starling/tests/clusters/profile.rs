@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use starling::core::ids::NodeId;
+use starling::inspect::NodeId;
 use starling::{ClientError, Cluster, LocalOptions, Profile, ProfileError};
 
 use crate::common::with_timeout;

@@ -11,9 +11,9 @@ use starling::actix::{
     Actor, ActorContext, ActorResponse, Addr, Arbiter, AsyncContext, AtomicResponse, Context, Handler, Message,
     Response, ResponseActFuture, ResponseFuture,
 };
-use starling::mesh::{BlockStore, MemberInfo, Mesh, MeshConfig, MeshLimits, Role, parse_addr};
 use starling::{EndReason, Node, NodeRole, RemoteAddr, RemoteError, RemoteMessage, RemoteRecipient};
 use starling_core::ids::TaskId;
+use starling_runtime::mesh::{BlockStore, MemberInfo, Mesh, MeshConfig, MeshLimits, Role, parse_addr};
 use starling_runtime::value::Encoded;
 use starling_testing::has_own_process;
 use tokio::sync::Semaphore;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message, MessageResult};
-use starling::remote::MessageDef;
 use starling::{Node, RemoteAddr, RemoteError, RemoteMessage};
+use starling_remote::MessageDef;
 
 use crate::remote_delivery::two_nodes;
 

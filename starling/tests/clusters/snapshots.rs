@@ -7,11 +7,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message};
 use starling::mesh::{Multiaddr, parse_addr};
-use starling::remote::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Version};
 use starling::{
     ActorEnv, ActorState, ActorsError, BoxError, DataDir, Node, NodeConfig, NodeRole, Placement, RemoteActor,
     RemoteError, RemoteMessage, Restart, Snapshot,
 };
+use starling_remote::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Version};
 use tokio::sync::Notify;
 
 use crate::common::{eventually, node, with_timeout};

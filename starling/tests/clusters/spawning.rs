@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, ActorContext, Addr, Arbiter, Context, Handler, Message, ResponseFuture};
-use starling::core::ids::NodeId;
+use starling::inspect::NodeId;
 use starling::{
     ActorEnv, ActorState, ActorStatus, ActorsError, BoxError, Cluster, EndReason, Ended, Node, NodeRole, Placement,
     RegisterError, RemoteActor, RemoteError, RemoteMessage, Restart, Snapshot, SpawnError,

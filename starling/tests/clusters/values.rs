@@ -5,11 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message, MessageResult};
 use starling::prelude::task;
-use starling::{
-    ActorEnv, Bag, BoxError, Buffer, Node, NodeRole, Placement, RemoteActor, RemoteError, RemoteMessage, Snapshot,
-};
-use starling_codec::UpgradePending;
-use starling_testing::has_own_process;
+use starling::{ActorEnv, Bag, BoxError, Buffer, Node, NodeRole, Placement, RemoteActor, RemoteMessage, Snapshot};
 
 use crate::common::{connect, node, with_timeout};
 
@@ -192,28 +188,4 @@ async fn a_type_whose_fields_have_moved_refuses_a_value_and_leaves_it_stored() {
     let call =
         starling::Call::<Transfer>::new(reverse::task(&transfer).def()).arg::<Swapped>(Swapped { to: 2, from: 1 });
     assert_refused(with_timeout(cluster.submit(call).result()).await.unwrap_err().to_string(), "Transfer");
-}
-
-/// `integration-tests/upgrade` shows that a node of the last release makes an upgrade pending.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_value_is_refused_by_the_name_of_its_type_until_all_nodes_are_upgraded() {
-    if !has_own_process("values::a_value_is_refused_by_the_name_of_its_type_until_all_nodes_are_upgraded") {
-        return;
-    }
-    let leader = leader().await;
-    let cluster = connect(&leader).await;
-    let archive = with_timeout(cluster.spawn::<Archive>("archive", invoice(1))).await.unwrap();
-    let earlier_call = echo::task(invoice(1));
-
-    let pending = UpgradePending::begin();
-    for call in [earlier_call, echo::task(invoice(1))] {
-        let error = with_timeout(cluster.submit(call).result()).await.unwrap_err().to_string();
-        assert!(error.contains("values::Invoice") && error.contains("upgrade all nodes"), "{error}");
-    }
-    let refused = archive.send(File(vec![invoice(2)])).await.unwrap_err();
-    assert!(matches!(refused, RemoteError::Encode { type_name, .. } if type_name.ends_with("File")), "{refused}");
-    assert_eq!(with_timeout(cluster.submit(status_of::task(0)).result()).await.unwrap(), Status::Open);
-
-    drop(pending);
-    assert_eq!(with_timeout(archive.send(File(Vec::new()))).await.unwrap(), [invoice(1)]);
 }

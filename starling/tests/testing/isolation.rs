@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling::core::ids::{JobId, TaskId};
+use starling::inspect::{JobId, TaskId};
 use starling::mesh::MeshError;
 use starling::testing::TestCluster;
 use starling::{Node, NodeRole, Placement};

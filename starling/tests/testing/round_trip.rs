@@ -1,8 +1,8 @@
 //! `round_trip` accepts the values that arrive unchanged, and explains the others.
 
 use serde::{Deserialize, Serialize};
-use starling::remote::MESSAGE_BYTES_MAX;
 use starling::testing::{RoundTripError, round_trip};
+use starling_remote::MESSAGE_BYTES_MAX;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]

@@ -15,7 +15,7 @@ use starling_entities::embed::{
     ConnectError, Connection, EntityService, EntityType, Environment, Presence, ServiceConfig, polled_handler,
 };
 use starling_entities::{AdminError, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
-use starling_link::question::{NotSpoken, ask, check_every_node_speaks};
+use starling_link::question::ask;
 use starling_link::{Hello, Leaders, NodeStatus, Welcome, encode_one, no_leader_reason};
 use starling_quorum::Quorum;
 use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError};
@@ -227,17 +227,6 @@ impl Environment for MeshEnvironment {
             None => Presence::Ended,
         }
     }
-
-    fn check_protocol(&self, protocol: u32, others: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
-        let mesh = self.mesh.clone();
-        async move {
-            check_every_node_speaks(&mesh, others, protocol).await.map_err(|error| match error {
-                NotSpoken::Earlier(..) => ConnectError::Unsupported(error.to_string()),
-                NotSpoken::Unknown(..) => ConnectError::Unavailable(error.to_string()),
-            })
-        }
-        .boxed()
-    }
 }
 
 async fn connect_to_leader(mesh: Mesh, leaders: Leaders, hello: Hello) -> Result<Connection, ConnectError> {
@@ -250,11 +239,6 @@ async fn connect_to_leader(mesh: Mesh, leaders: Leaders, hello: Hello) -> Result
             return Ok(Connection { sink, stream: stream.take_until(next_leader).boxed(), protocol });
         }
         Err(error @ MeshError::NotAllowed { .. }) => return Err(ConnectError::Unsupported(error.to_string())),
-        Err(error @ MeshError::EarlierProtocol { node, .. })
-            if leaders.known().is_some_and(|(_, leader)| leader == node) =>
-        {
-            return Err(ConnectError::Unsupported(error.to_string()));
-        }
         Err(error) => format!("no leader answers: {error}"),
         Ok(None) => {
             "no leader answers: this node is cut off from it, or no node has the role `auto` or `scheduler`".to_owned()

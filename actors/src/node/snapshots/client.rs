@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use starling_core::ids::NodeId;
-use starling_link::{Hello, Leaders, NodeStatus, question};
+use starling_link::Leaders;
 use starling_remote::Actors;
 use starling_runtime::mesh::Mesh;
 use tokio::sync::{Notify, watch};
@@ -56,20 +56,11 @@ impl SnapshotClient {
                 self.actor_added.notified().await;
             }
             sleep(VOTERS_INTERVAL).await;
-            let voters = match self.ask_leader(SnapshotRequest::Voters).await {
-                Ok(SnapshotResponse::Voters(voters)) => Some(voters),
-                Err(RequestError::EarlierProtocol) => self.voters_from_status().await,
-                // Without a leader the voters do not change.
-                _ => None,
-            };
-            voters.into_iter().for_each(|voters| self.set_voters(voters));
+            // Without a leader the voters do not change.
+            if let Ok(SnapshotResponse::Voters(voters)) = self.ask_leader(SnapshotRequest::Voters).await {
+                self.set_voters(voters);
+            }
         }
-    }
-
-    /// The voters according to a leader of protocol 10.
-    pub(super) async fn voters_from_status(&self) -> Option<Vec<NodeId>> {
-        let (_, leader) = self.leaders.known()?;
-        Some(question::ask::<NodeStatus>(&self.mesh, leader, &Hello::Status).await.ok()?.quorum?.voters)
     }
 
     pub(super) fn voters(&self) -> Vec<NodeId> {
@@ -82,7 +73,7 @@ impl SnapshotClient {
     }
 
     pub(super) async fn ask_leader(&self, request: SnapshotRequest) -> Result<SnapshotResponse, RequestError> {
-        let (_, leader) = self.leaders.known().ok_or_else(|| RequestError::Failed("nobody leads".to_owned()))?;
+        let (_, leader) = self.leaders.known().ok_or_else(|| RequestError("nobody leads".to_owned()))?;
         self.links.ask(leader, request).await
     }
 

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_link::background::spawn;
 use starling_link::{Hello, encode_one};
-use starling_runtime::mesh::{Link, Mesh, MeshError};
+use starling_runtime::mesh::{Link, Mesh};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -22,12 +22,8 @@ const QUEUED_REQUESTS_MAX: usize = 64;
 
 /// The reason why a request has had no effect, or may have had none.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum RequestError {
-    #[error("it is not upgraded yet")]
-    EarlierProtocol,
-    #[error("{0}")]
-    Failed(String),
-}
+#[error("{0}")]
+pub(super) struct RequestError(pub(super) String);
 
 type Responder = oneshot::Sender<Result<SnapshotResponse, RequestError>>;
 
@@ -51,9 +47,9 @@ impl SnapshotLinks {
             }
         };
         match timeout(REQUEST_TIMEOUT, attempts).await.ok().flatten() {
-            Some(Ok(SnapshotResponse::Failed(problem))) => Err(RequestError::Failed(problem)),
+            Some(Ok(SnapshotResponse::Failed(problem))) => Err(RequestError(problem)),
             Some(response) => response,
-            None => Err(RequestError::Failed("it does not answer".to_owned())),
+            None => Err(RequestError("it does not answer".to_owned())),
         }
     }
 
@@ -83,8 +79,7 @@ async fn run_link(mesh: Mesh, node: NodeId, mut requests: mpsc::Receiver<(Snapsh
     drop(mesh);
     let error = match opened {
         Ok(link) => return exchange(link, requests).await,
-        Err(MeshError::EarlierProtocol { .. }) => RequestError::EarlierProtocol,
-        Err(error) => RequestError::Failed(error.to_string()),
+        Err(error) => RequestError(error.to_string()),
     };
     requests.close();
     while let Some((_, responder)) = requests.recv().await {

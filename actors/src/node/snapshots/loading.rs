@@ -21,8 +21,7 @@ use super::client::SnapshotClient;
 use super::links::RequestError;
 use super::wire::{ActorDescription, Replica, SnapshotRequest, SnapshotResponse};
 
-/// How long a host retries before it reports a problem that may be transient. A leader of protocol 10 counts each
-/// report as a failure, and at this rate they stay within the default restart limit.
+/// How long a host retries before it reports a problem that may be transient.
 const RETRY_PERIOD: Duration = Duration::from_secs(13);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of nodes that are asked concurrently.
@@ -44,8 +43,6 @@ enum LoadError {
 #[derive(Default)]
 struct Search {
     description: ActorDescription,
-    /// True if the leader speaks protocol 10.
-    has_earlier_leader: bool,
     /// The keepers that have answered.
     answered: BTreeSet<NodeId>,
     replicas: Vec<(NodeId, Replica)>,
@@ -79,7 +76,7 @@ impl SnapshotClient {
                 LoadError::Absent(nodes) => nodes.iter().all(|node| self.mesh.member(*node).is_some()),
                 LoadError::Unreadable(_) | LoadError::Lost => false,
             };
-            if !(may_be_transient || search.has_earlier_leader) || Instant::now() >= deadline || self.mesh.is_closed() {
+            if !may_be_transient || Instant::now() >= deadline || self.mesh.is_closed() {
                 return Err(search.explain(error));
             }
             sleep(RETRY_INTERVAL).await;
@@ -87,16 +84,10 @@ impl SnapshotClient {
     }
 
     async fn search(&self, spec: &ActorSpec, search: &mut Search) -> Result<(), LoadError> {
-        let no_answer = || LoadError::NoLeader(RequestError::Failed("it does not answer".to_owned()));
+        let no_answer = || LoadError::NoLeader(RequestError("it does not answer".to_owned()));
         search.description = match self.ask_leader(SnapshotRequest::Describe { name: spec.name.clone() }).await {
             Ok(SnapshotResponse::Description(description)) => description,
             Ok(_) => return Err(no_answer()),
-            Err(RequestError::EarlierProtocol) => {
-                search.has_earlier_leader = true;
-                let voters = self.voters_from_status().await.ok_or_else(no_answer)?;
-                let voters = voters.into_iter().map(|node| (node, node.to_string())).collect();
-                ActorDescription { voters, ..ActorDescription::default() }
-            }
             Err(error) => return Err(LoadError::NoLeader(error)),
         };
         search.description.floor.take_if(|floor| floor.spec != spec.id);
@@ -115,16 +106,11 @@ impl SnapshotClient {
         let (responses, in_caches) = join(responses, self.actors.search_snapshot_caches(&spec.name, spec.id)).await;
         (search.cached, search.silent_caches) = in_caches;
         for (node, response) in responses {
-            match response {
-                Ok(SnapshotResponse::Replicas(replicas)) => {
-                    let replicas = replicas.into_iter().filter(|replica| replica.version.spec == spec.id);
-                    search.replicas.extend(replicas.map(|replica| (node, replica)));
-                }
-                // Such a node has only its cache.
-                Err(RequestError::EarlierProtocol) => {}
-                Ok(_) | Err(RequestError::Failed(_)) => continue,
+            if let Ok(SnapshotResponse::Replicas(replicas)) = response {
+                let replicas = replicas.into_iter().filter(|replica| replica.version.spec == spec.id);
+                search.replicas.extend(replicas.map(|replica| (node, replica)));
+                search.answered.insert(node);
             }
-            search.answered.insert(node);
         }
         Ok(())
     }
@@ -153,7 +139,7 @@ impl Search {
             }
             tracing::warn!(actor = name, "restoring an actor from a snapshot that may not be its last, as requested");
         }
-        if readable.is_none() && !self.has_earlier_leader {
+        if readable.is_none() {
             tracing::warn!(actor = name, "no snapshot of this actor is known, so it is created from its arguments");
         }
         Ok(readable.and_then(|(_, state)| state.cloned()))

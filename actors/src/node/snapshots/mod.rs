@@ -7,7 +7,7 @@
 //! host:   replicator, loading -> SnapshotClient -> links ==> SnapshotServer -> store -> file    :keeper
 //! ```
 //!
-//! Snapshots are also in the bounded cache of `starling_remote`, which is all that nodes of protocol 10 read and write.
+//! Snapshots are also in the bounded cache of `starling_remote`.
 
 mod client;
 mod file;

@@ -114,7 +114,6 @@ impl<'a> Replicator<'a> {
             match self.client.ask_leader(request).await {
                 Ok(_) => (self.floor_voters, self.floor_backoff) = (voters, CHECK_INTERVAL),
                 Err(error) => {
-                    // The ledger takes no floors while a node of protocol 10 is left.
                     tracing::debug!(actor = self.name, %error, "the leader did not record a snapshot's version");
                     self.floor_retry_at = Instant::now() + self.floor_backoff;
                     self.floor_backoff = (2 * self.floor_backoff).min(FLOOR_BACKOFF_MAX);
@@ -172,8 +171,7 @@ impl<'a> Replicator<'a> {
         for (node, error) in std::mem::take(&mut self.pending).into_iter().zip(errors) {
             let Some(error) = error else { continue };
             let mesh = &self.client.mesh;
-            let is_expected =
-                matches!(error, RequestError::EarlierProtocol) || mesh.is_closed() || mesh.member(node).is_none();
+            let is_expected = mesh.is_closed() || mesh.member(node).is_none();
             if !self.has_failed && !is_expected {
                 tracing::warn!(actor = self.name, %node, %error, "a voter did not store a snapshot");
             }

@@ -158,7 +158,7 @@ impl SnapshotServer {
         hosts.retain(|node| *node != mesh.node() && mesh.member(*node).is_some());
         let flush = |node| async move {
             let mut outcome = links.ask(node, SnapshotRequest::Flush).await;
-            while matches!(&outcome, Err(RequestError::Failed(problem)) if problem == STILL_DRAINING) {
+            while matches!(&outcome, Err(RequestError(problem)) if problem == STILL_DRAINING) {
                 outcome = links.ask(node, SnapshotRequest::Flush).await;
             }
             match outcome {

@@ -79,13 +79,10 @@ impl StateCodec {
         Ok(snapshot)
     }
 
-    /// A state that is stored by name goes on so if an earlier node returns, which cannot load it either way.
+    /// A state with fields of other builds stays encoded by name, so that it keeps them.
     fn names(&self) -> Names {
-        match &self.last {
-            None => Names::in_cluster(self.has_opted_in),
-            Some(last) if self.has_opted_in || !last.unknown_fields.is_empty() => Names::Always,
-            Some(_) => Names::IfNeeded,
-        }
+        let has_unknown_fields = self.last.as_ref().is_some_and(|last| !last.unknown_fields.is_empty());
+        Names::for_opt_in(self.has_opted_in || has_unknown_fields)
     }
 }
 

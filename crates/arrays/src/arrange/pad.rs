@@ -13,7 +13,6 @@ use crate::sizes::{limit_block_size, max_grown_len};
 
 /// How [`pad`](crate::Array::pad) fills the padding. The examples pad `1 2 3` on both sides.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum PadMode {
     /// One value, converted to the type of the array: `0 0 1 2 3 0 0`.
     Constant(Scalar),

@@ -30,7 +30,6 @@ const BATCH_ROWS: usize = 8192;
 
 /// The treatment of NULLs in columns that become arrays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Nulls {
     /// A NULL is an error.
     #[default]

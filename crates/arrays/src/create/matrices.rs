@@ -70,7 +70,6 @@ impl<T: Element> Array<T> {
 
 /// The order of the axes of [`meshgrid`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Indexing {
     /// The first array varies along the second axis, and the second along the first, as `x` and `y` in a picture. This
     /// is the default of NumPy.

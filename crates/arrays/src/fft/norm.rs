@@ -2,7 +2,6 @@
 
 /// The normalization of a transform of length `n`. A transform and its inverse with the same mode round-trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Norm {
     /// The inverse transform divides by `n`.
     #[default]

@@ -11,7 +11,7 @@
 //! | `to_zarr` | paths of the client, URLs | any; rechunked if the stored chunks require it |
 //!
 //! URLs begin with `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` or `hdfs://`, and need the feature
-//! `zarr`, or `object-store` of `starling-collections`. `http://` and `https://` are read-only. Credentials and
+//! `array-zarr` or `formats` of `starling`. `http://` and `https://` are read-only. Credentials and
 //! endpoints come from each node's environment, as for [bags](starling_files::Paths).
 
 mod npy;

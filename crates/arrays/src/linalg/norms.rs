@@ -10,7 +10,6 @@ use crate::types::Number;
 
 /// A norm of matrices.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum MatrixNorm {
     /// The square root of the sum of all squares.
     Frobenius,

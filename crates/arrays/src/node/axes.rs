@@ -5,7 +5,6 @@ use crate::error::BuildError;
 
 /// A set of axes: [`All`](Axes::All), one axis or a list. Negative numbers count from the last axis.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Axes {
     /// All axes, so that one value is left.
     All,

@@ -27,7 +27,6 @@ use crate::types::{Integer, Real};
 
 /// The bins of a [`histogram`](AnyArray::histogram). Each contains its left edge, and the last one also its right edge.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Bins {
     /// Bins between these edges, in ascending order.
     Edges(Vec<f64>),

@@ -46,7 +46,7 @@ async fn every_dialect_gives_the_same_rows() {
     let plain = "id,name,sum\n1,\"Müller, A\n\",2.5\n2,Åse,\n";
     let with_semicolons = "id;name;sum\n1;\"Müller, A\n\";2,5\n2;Åse;\n";
     let utf_16 = format!("\u{feff}{with_semicolons}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-    let dialects: [(&str, Vec<u8>); 8] = [
+    let dialects: [(&str, Vec<u8>); 7] = [
         ("plain", plain.into()),
         ("semicolons", with_semicolons.into()),
         ("sep", format!("sep=;\r\n{with_semicolons}").into()),
@@ -54,7 +54,6 @@ async fn every_dialect_gives_the_same_rows() {
         ("title", format!("Sums of May\n\n{plain}").into()),
         ("trailing", "id,name,sum,\n1,\"Müller, A\n\",2.5,\n2,Åse,,\n".into()),
         ("utf-16", utf_16),
-        ("latin-1", plain.chars().map(|letter| letter as u8).collect()),
     ];
     for (label, bytes) in dialects {
         for path in write_plain_and_gzip(&directory, label, &bytes) {
@@ -148,7 +147,7 @@ async fn large_files_of_any_dialect_are_split() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn non_utf8_is_detected_beyond_the_sample() {
+async fn non_utf8_beyond_the_sample_is_an_error() {
     let cluster = Cluster::local(2).await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("late.csv");
@@ -156,7 +155,8 @@ async fn non_utf8_is_detected_beyond_the_sample() {
     bytes.extend(b"2,caf\xe9,\n");
     fs::write(&path, bytes).unwrap();
     let rows = Bag::<Row>::read_csv(&cluster, &path.display().to_string(), CsvOptions::default());
-    assert_eq!(rows.collect().await.unwrap().last(), Some(&row(2, "café", None)));
+    let error = rows.collect().await.unwrap_err();
+    assert!(error.reason().contains("late.csv, line 20002: the text is not UTF-8"), "{error}");
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -212,12 +212,20 @@ async fn invalid_utf8_fails_only_in_projected_columns() {
             assert!(error.reason().ends_with(expected), "{error}");
         }
     }
-    let path = directory.path().join("late.csv");
-    let rows = format!("id,name,sum\n{}", "1,Zoë,\n".repeat(20_000));
-    fs::write(&path, [rows.as_bytes(), b"2,Zo\xeb,\n"].concat()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_encoding_is_an_error_with_its_line_even_if_bad_rows_are_skipped() {
+    let cluster = Cluster::local(2).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let skipping = CsvFileOptions { on_bad_row: OnBadRow::Skip, ..CsvFileOptions::default() };
-    let rows = Bag::<Row>::read_csv_with(&cluster, &path.display().to_string(), skipping).collect().await.unwrap();
-    assert!(rows.len() == 20_000 && rows.iter().all(|found| *found == row(1, "Zoë", None)), "{:?}", rows.last());
+    for path in write_plain_and_gzip(&directory, "towns", b"id,name,sum\n1,Brno,\n2,Plze\xf2,\n") {
+        let rows = Bag::<Row>::read_csv_with(&cluster, &path, skipping.clone());
+        let typed = rows.clone().map(task!(|row: Row| row));
+        for error in [rows.collect().await.unwrap_err(), typed.collect().await.unwrap_err()] {
+            assert!(error.reason().contains(&format!("{path}, line 3: the text is not UTF-8")), "{error}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

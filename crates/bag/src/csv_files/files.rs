@@ -12,7 +12,7 @@ use super::tasks;
 use crate::BagError;
 use starling_files::csv_parse::{
     CsvError, CsvLayout, Dialect, DialectOptions, Punctuation, SNIFF_BYTES, SniffedColumns, find_column, numbered,
-    unique, windows_1252_warning,
+    unique,
 };
 use starling_files::paths::absolute;
 use starling_files::stamp::FileStamp;
@@ -41,7 +41,6 @@ struct CsvFilesState {
 
 /// The result of the boundary scan: the columns, and the byte ranges of each file.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Scanned {
     /// The names of the columns of all files together.
     pub columns: Vec<String>,
@@ -232,9 +231,6 @@ impl CsvFiles {
         ends: &[u64],
     ) -> ScannedFile {
         let dialect_options = &self.shared.dialect_options;
-        if dialect.encoding.is_windows_1252() && dialect_options.encoding.is_none() {
-            tracing::warn!("{}", windows_1252_warning(&file.path));
-        }
         // The header lies in the first [`SNIFF_BYTES`] of the file, so later record ends are those of rows.
         let ends = ends.iter().copied().filter(|end| *end >= SNIFF_BYTES);
         let offsets: Vec<u64> = [0].into_iter().chain(ends).chain([file.len]).collect();

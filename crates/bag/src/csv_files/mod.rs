@@ -14,7 +14,6 @@ mod files;
 mod options;
 mod scan;
 mod split;
-#[allow(clippy::exhaustive_structs)]
 mod tasks;
 
 #[cfg(test)]

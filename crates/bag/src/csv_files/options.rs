@@ -7,7 +7,6 @@ use starling_files::input::Compression;
 
 /// Basic options for reading CSV files. The dialect is detected.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct CsvOptions {
     /// The size of a block in bytes, at least 1 KiB and by default 16 MiB. Each block is one task.
     pub block_bytes: u64,
@@ -27,7 +26,6 @@ impl Default for CsvOptions {
 /// All options for reading CSV files. Unset options are detected from the first records of each file. Tables have
 /// options of the same names.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct CsvFileOptions {
     /// As [`CsvOptions::block_bytes`].
     pub block_bytes: u64,
@@ -46,8 +44,7 @@ pub struct CsvFileOptions {
     pub escape: Option<u8>,
     /// The comment character. Lines that start with it are ignored.
     pub comment: Option<u8>,
-    /// The encoding of the files, such as `windows-1250`. By default it is detected: UTF-8, UTF-16, or else
-    /// Windows-1252 with a warning.
+    /// The encoding of the files, such as `windows-1250`. The default is UTF-8. A byte-order mark overrides both.
     pub encoding: Option<String>,
     /// The decimal separator: a point or a comma. The default is a point, or a comma if the delimiter is not a comma
     /// and the column's first values are unambiguous. Those values also determine whether the column is numeric.
@@ -58,7 +55,8 @@ pub struct CsvFileOptions {
     pub null_values: Vec<String>,
     /// If set, a record may be too short, and its missing fields are empty.
     pub truncated_rows: bool,
-    /// How to handle a record that has the wrong number of fields or cannot be deserialized.
+    /// How to handle a record that has the wrong number of fields or cannot be deserialized. Text in a wrong
+    /// encoding is always an error.
     pub on_bad_row: OnBadRow,
 }
 
@@ -112,7 +110,6 @@ impl CsvFileOptions {
 
 /// How to handle a malformed row of a table or record of a bag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum OnBadRow {
     /// Fails the query or computation. The error names the row's location.
     #[default]

@@ -11,7 +11,6 @@ use starling_files::csv_parse::Punctuation;
 
 /// The bytes `start..end` of a file, which hold whole records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Range {
     /// The offset of the first record.
     pub start: u64,
@@ -28,7 +27,6 @@ impl Range {
 
 /// A file's header and data ranges, split at record boundaries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Split {
     /// The offset where the header ends and the data begins.
     pub header_end: u64,

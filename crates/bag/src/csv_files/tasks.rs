@@ -6,16 +6,12 @@ use starling_macros::task;
 
 use super::scan::{BlockScan, BlocksScanner};
 use starling_files::csv_parse::{
-    CsvError, Dialect, DialectOptions, Encoding, InspectedFile, Malformed, Punctuation, RecordFault,
-    could_be_windows_1252, unique,
+    CsvError, Dialect, DialectOptions, InspectedFile, Malformed, Punctuation, RecordFault, unique,
 };
 use starling_files::stamp::{FileStamp, for_each_piece};
 
 // A task id depends on how its signature is spelled.
 use starling_files::csv_parse::{DialectOptions as Given, Punctuation as Marks, SniffedColumns as Beginning};
-
-/// The size in bytes up to which encoding detection reads the entire file.
-const FULL_SNIFF_BYTES_MAX: u64 = 16 << 20;
 
 /// Finds the files at a path or pattern.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
@@ -69,24 +65,9 @@ pub(super) fn look_as(file: &FileStamp, given: &Given) -> Result<(Dialect, Begin
     sniff_file(file, given).map(|sniffed| (sniffed.dialect, sniffed.column_info))
 }
 
-/// Sniffs the start of a file. Invalid UTF-8 may occur later, so small files are then validated in full.
 fn sniff_file(file: &FileStamp, given: &DialectOptions) -> Result<InspectedFile, CsvError> {
-    let io = |source| CsvError::Io { path: file.path.clone(), source };
-    let sniffed = Dialect::sniff_reader(&file.path, &mut file.open(0, file.len)?, given).map_err(io)??;
-    let is_entire_file = sniffed.first.len() as u64 >= file.len;
-    let encoding_is_tentative = given.encoding.is_none() && sniffed.dialect.encoding == Encoding::Utf8;
-    if is_entire_file || !encoding_is_tentative || file.len > FULL_SNIFF_BYTES_MAX {
-        return Ok(sniffed);
-    }
-    let mut contents = Vec::new();
-    file.open(0, file.len)?.read_to_end(&mut contents).map_err(io)?;
-    if std::str::from_utf8(&contents).is_ok() || !could_be_windows_1252(&contents) {
-        // An invalid sequence in otherwise valid UTF-8 does not change the encoding. Parsing its record reports it.
-        return Ok(sniffed);
-    }
-    let given = DialectOptions { encoding: Some(Encoding::western()), ..given.clone() };
-    let (dialect, column_info) = Dialect::sniff(&file.path, &sniffed.first, false, &given)?;
-    Ok(InspectedFile { dialect, column_info, ..sniffed })
+    let sniffed = Dialect::sniff_reader(&file.path, &mut file.open(0, file.len)?, given);
+    sniffed.map_err(|source| CsvError::Io { path: file.path.clone(), source })?
 }
 
 /// The column names of a header record that ends at `end`.

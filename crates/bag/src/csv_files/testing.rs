@@ -5,7 +5,6 @@
 use std::fs;
 
 /// A posts file, and its expected statistics from the adjacent `counts.json`.
-#[allow(clippy::exhaustive_structs)]
 pub struct KnownPosts {
     pub path: String,
     pub truths: serde_json::Value,

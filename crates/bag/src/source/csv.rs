@@ -7,13 +7,15 @@ use starling_runtime::task::items::Cell;
 
 use super::read::FeedError;
 use starling_files::csv_parse::{
-    CsvError, CsvLayout, Dialect, DialectOptions, InspectedFile, Malformed, NOT_UTF8, RecordFault, RowReader,
-    SniffedColumns, find_column, find_columns, numbered, unique, windows_1252_warning,
+    CsvError, CsvLayout, Dialect, DialectOptions, InspectedFile, Malformed, RecordFault, RowReader, SniffedColumns,
+    find_column, find_columns, numbered, unique,
 };
 
 /// The reason why reading stopped early.
 pub(super) enum CsvFeedError {
     Malformed(Malformed),
+    /// The record at this byte offset has a field that is not UTF-8.
+    NotUtf8(u64),
     Other(FeedError),
 }
 
@@ -41,9 +43,6 @@ pub(super) fn feed(
     let sniffed = Dialect::sniff_reader(path, &mut input, options);
     let sniffed = sniffed.map_err(|source| Malformed { offset: 0, fault: RecordFault::Io(source) })?;
     let InspectedFile { first, dialect, column_info } = sniffed?;
-    if dialect.encoding.is_windows_1252() && options.encoding.is_none() {
-        tracing::warn!("{}", windows_1252_warning(path));
-    }
     let SniffedColumns { mut names, unnamed, commas, .. } = column_info;
     if names.is_empty() {
         return Err(CsvError::Empty { path: path.to_owned() }.into());
@@ -78,15 +77,15 @@ pub(super) fn feed(
         }
         let offset = rows.record_offset();
         let record = if indices.is_empty() { &empty_record } else { rows.fields() };
-        push(offset, cell(&header, record)).map_err(CsvFeedError::Other)?;
+        let cell = cell(&header, record).ok_or(CsvFeedError::NotUtf8(offset))?;
+        push(offset, Ok(cell)).map_err(CsvFeedError::Other)?;
     }
 }
 
-/// A record's fields with their names. The error names a field that is not UTF-8.
-fn cell(header: &[&str], record: &ByteRecord) -> Result<Cell, String> {
-    let field = |(name, field): (&&str, &[u8])| match std::str::from_utf8(field) {
-        Ok(text) => Ok(((*name).to_owned(), Cell::Loose(text.to_owned()))),
-        Err(_) => Err(format!("field {name}: {NOT_UTF8}")),
+/// A record's fields with their names; `None` if one is not UTF-8.
+fn cell(header: &[&str], record: &ByteRecord) -> Option<Cell> {
+    let field = |(name, field): (&&str, &[u8])| {
+        Some(((*name).to_owned(), Cell::Loose(std::str::from_utf8(field).ok()?.to_owned())))
     };
-    header.iter().zip(record).map(field).collect::<Result<_, _>>().map(Cell::Fields)
+    header.iter().zip(record).map(field).collect::<Option<_>>().map(Cell::Fields)
 }

@@ -99,7 +99,6 @@ pub(crate) enum BadRecordPolicy {
 
 /// How to handle a line that is not UTF-8.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum TextErrors {
     /// The computation fails. The error names the file, the line and the byte.
     #[default]

@@ -260,14 +260,17 @@ impl FileRange {
         };
         let result = super::csv::feed(self.file.path(), input, wanted, missing_columns, options, push);
         skipped.log(self.file.path());
+        let line_at = |offset| {
+            let line = self.line_of(offset);
+            line.trim_start_matches("line ").trim_end_matches(", ").parse().unwrap_or(0)
+        };
         result.map_err(|csv_error| match csv_error {
-            super::csv::CsvFeedError::Malformed(malformed) => {
-                let line = self.line_of(malformed.offset);
-                let number = line.trim_start_matches("line ").trim_end_matches(", ").parse().unwrap_or(0);
-                match malformed.fault {
-                    RecordFault::Io(source) => self.file.io_error(compression, source).into(),
-                    _ => CsvError::malformed(self.file.path(), malformed, |_| number).into(),
-                }
+            super::csv::CsvFeedError::Malformed(malformed) => match malformed.fault {
+                RecordFault::Io(source) => self.file.io_error(compression, source).into(),
+                _ => CsvError::malformed(self.file.path(), malformed, line_at).into(),
+            },
+            super::csv::CsvFeedError::NotUtf8(offset) => {
+                CsvError::NotUtf8 { path: self.file.path().to_owned(), line: line_at(offset) }.into()
             }
             super::csv::CsvFeedError::Other(csv_error) => csv_error,
         })

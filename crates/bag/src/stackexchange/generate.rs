@@ -26,7 +26,6 @@ const OPEN_QUESTIONS: usize = 200;
 
 /// Options for a generated file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct GenerateOptions {
     /// The smallest size of the file in bytes. The file ends with the batch of posts that reaches it.
     pub size: u64,

@@ -5,7 +5,6 @@
 mod generate;
 mod post;
 // The ids of its `task!` closures contain their positions, and nodes of one cluster need equal ids: move no line in it.
-#[allow(clippy::exhaustive_structs)]
 mod report;
 #[cfg(test)]
 mod tests;

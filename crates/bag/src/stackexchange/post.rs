@@ -11,7 +11,6 @@ pub const ANSWER: u32 = 2;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 #[allow(missing_docs)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Post {
     pub id: i64,
     pub post_type_id: u32,

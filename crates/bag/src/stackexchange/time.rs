@@ -8,7 +8,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// A time in milliseconds since 1970, read from a date and time without a zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Moment(pub i64);
 
 impl Moment {
@@ -101,7 +100,6 @@ impl Visitor<'_> for MomentVisitor {
 
 /// A month of a year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Month {
     /// The year.
     pub year: i32,

@@ -22,7 +22,7 @@ use starling_files::paths::is_url;
 use starling_runtime::task::items::Buckets;
 use starling_runtime::task::{ClientError, Future};
 
-use super::{ExistingFiles, Targets, Written, WrittenFile, files_there, has_commit_tasks, remove_objects, write_one};
+use super::{ExistingFiles, Targets, Written, WrittenFile, files_there, remove_objects, write_one};
 use crate::BagError;
 
 /// A write, over all its attempts.
@@ -176,10 +176,6 @@ impl<'a> OutputCommit<'a> {
 
     /// Keeps a node that has mistaken a shared disk for its own from removing a new file as its old copy.
     async fn protect_shared_files(&self, write: u64, old_files: &mut OldFiles) -> Result<(), ClientError> {
-        if !has_commit_tasks(self.cluster).await {
-            // Before the renames, no removal can hit a new file.
-            return remove_all_copies(self.cluster, &std::mem::take(&mut old_files.copies)).await;
-        }
         let pairs: BTreeSet<NodePair> = old_files.copies.keys().cloned().collect();
         let shared = find_shared_disks(self.cluster, write, &self.targets.folder, pairs).await?;
         old_files.copies.retain(|pair, _| !shared.contains(pair));

@@ -12,11 +12,9 @@ use std::path::Path;
 use futures::future::{BoxFuture, try_join_all};
 use serde::{Deserialize, Serialize};
 use starling_client::{Cluster, CurrentNode};
-use starling_link::question::check_every_node_speaks;
 use starling_macros::task;
 use starling_runtime::task::ClientError;
 use starling_runtime::task::items::Buckets;
-use tokio::sync::OnceCell;
 
 pub(super) use self::commit::OutputCommit;
 use super::render::decode_rendered;
@@ -29,12 +27,8 @@ use starling_files::output_commit::{
 };
 use starling_files::paths::{absolute, is_url, shown_url};
 
-/// The first protocol whose nodes have [`fn@try_list_objects`], and the tasks that find shared disks.
-const COMMIT_TASKS_PROTOCOL: u32 = 15;
-
 /// A file that a bag was written to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WrittenFile {
     /// Its path or URL.
     pub path: String,
@@ -185,11 +179,7 @@ impl Targets {
 
     /// Lists the objects that match the output path. `None` if the store may have refused that.
     async fn list_objects(&self, cluster: &Cluster) -> Result<Option<Vec<String>>, ClientError> {
-        if has_commit_tasks(cluster).await {
-            return cluster.submit(try_list_objects::task(self.clone())).result().await;
-        }
-        let urls = cluster.submit(objects_there::task(self.clone())).result().await?;
-        Ok((!urls.is_empty()).then_some(urls))
+        cluster.submit(try_list_objects::task(self.clone())).result().await
     }
 
     /// As [`list_objects`](Targets::list_objects), on this node.
@@ -203,17 +193,6 @@ impl Targets {
         #[cfg(not(feature = "object-store"))]
         Err(ReadError::NoFeature { what: format!("writing {}", shown_url(&self.folder)), feature: "object-store" })
     }
-}
-
-/// True if all nodes speak [`COMMIT_TASKS_PROTOCOL`].
-async fn has_commit_tasks(cluster: &Cluster) -> bool {
-    /// Set once all nodes have spoken the protocol.
-    #[derive(Default)]
-    struct Support(OnceCell<()>);
-
-    let check = || check_every_node_speaks(cluster.mesh(), Vec::new(), COMMIT_TASKS_PROTOCOL);
-    let support = cluster.extension(Support::default);
-    support.0.get_or_try_init(check).await.is_ok()
 }
 
 /// Returns this node's id, and its existing files that match the output path.
@@ -246,7 +225,7 @@ fn try_list_objects(targets: Targets) -> Result<Option<Vec<String>>, ReadError> 
     targets.list_objects_here()
 }
 
-/// As [`fn@try_list_objects`], but a forbidden listing is empty.
+/// As [`fn@try_list_objects`], but a forbidden listing is empty. Clients of 0.5.0 may submit this task.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn objects_there(targets: Targets) -> Result<Vec<String>, ReadError> {
     Ok(targets.list_objects_here()?.unwrap_or_default())
@@ -292,7 +271,7 @@ fn write_one(output: &Buckets, path: String, write: u64) -> Result<Written, Read
     }
     let temporary_path = Path::new(&path).with_file_name(temp_file_name(write));
     let temp_file = TempFile::new(temporary_path.display().to_string());
-    write_new(&temporary_path, &bytes)?;
+    write_new(&temporary_path, Path::new(&path), &bytes)?;
     if running.as_ref().is_some_and(RunningWrite::is_over) {
         return Err(to_error(io::Error::other(WriteError::Over)));
     }
@@ -318,10 +297,7 @@ mod tests {
             );
         } else {
             let error = first("hdfs://namenode:8020/out").unwrap_err();
-            assert!(
-                error.contains("writing hdfs://namenode:8020/out") && error.contains("\"object-store\""),
-                "{error}"
-            );
+            assert!(error.contains("writing hdfs://namenode:8020/out") && error.contains("\"formats\""), "{error}");
         }
     }
 

@@ -2,12 +2,15 @@
 //!
 //! Cluster access goes through the [`JobsClient`] trait, so that the output can be tested without a cluster.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use starling_actors::Cluster;
 use starling_core::explain::Why;
 use starling_core::ids::JobId;
 use starling_core::wire::JobSummary;
+use starling_pyhost::unneeded_calls::{self, UnneededCall};
 use starling_runtime::command::command_name;
 use starling_runtime::task::{Call, ClientError, Future, Tasks};
 use starling_runtime::value::Value;
@@ -18,7 +21,7 @@ use crate::cluster::connection::ConnectionOptions;
 use crate::cluster::local_node::or_local;
 use crate::config::parse::parse_job;
 use crate::error::CliError;
-use crate::output::print::{print, print_text};
+use crate::output::print::{eprint_line, print, print_text};
 use crate::output::progress::track_results;
 use crate::process::runtime::block_on;
 use crate::text::table_format::{Align, ListFormat, table};
@@ -117,9 +120,32 @@ pub(crate) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&or_local(&options.connection).await?).await?;
         let formatted = format_jobs(&cluster, options.output).await;
+        let unneeded = unneeded_calls::of_cluster(&cluster).await;
         cluster.shutdown().await;
-        print_text(&formatted?)
+        print_text(&formatted?)?;
+        print_unneeded_calls(&unneeded);
+        Ok(())
     })
+}
+
+/// Notes on standard error which jobs are still finishing Python calls. The scheduler may have forgotten those jobs.
+fn print_unneeded_calls(calls: &[UnneededCall]) {
+    let mut by_job: BTreeMap<JobId, Vec<&str>> = BTreeMap::new();
+    for call in calls {
+        let function = Some(call.function()).filter(|name| !name.is_empty());
+        by_job.entry(call.job()).or_default().push(function.unwrap_or("a function that holds the GIL"));
+    }
+    for (JobId(job), functions) in by_job {
+        let (count, command) = (count_calls(functions.len()), command_name());
+        let names = Vec::from_iter(BTreeSet::from_iter(functions)).join(", ");
+        eprint_line(format_args!(
+            "job {job} is finishing {count} of {names}: `{command} cancel {job}` kills such calls"
+        ));
+    }
+}
+
+fn count_calls(count: usize) -> String {
+    if count == 1 { "1 unneeded call".to_owned() } else { format!("{count} unneeded calls") }
 }
 
 /// Runs `node result`.
@@ -150,11 +176,21 @@ async fn show_progress(options: &ResultOptions) -> Result<(), CliError> {
 pub(crate) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(connection).await?;
+        let mut unneeded = unneeded_calls::of_cluster(&cluster).await;
+        unneeded.retain(|call| call.job() == job);
+        let killed = unneeded.len();
+        // A new scheduler does not know that the job has such calls.
+        unneeded_calls::kill(&cluster, unneeded).await;
         let cancelled = cluster.cancel_job(job).await;
         // This command's own job is not listed.
         let is_own = job == cluster.job();
         cluster.shutdown().await;
-        match cancelled?.filter(|_| !is_own).ok_or(CliError::UnknownJob(job))? {
+        let cancelled = cancelled?.filter(|_| !is_own);
+        if killed > 0 {
+            print(format_args!("killed {} of job {}", count_calls(killed), job.0))?;
+        }
+        match cancelled.or((killed > 0).then_some(0)).ok_or(CliError::UnknownJob(job))? {
+            0 if killed > 0 => Ok(()),
             0 => print(format_args!("job {} has no unfinished tasks", job.0)),
             1 => print(format_args!("cancelled 1 task of job {}", job.0)),
             tasks => print(format_args!("cancelled {tasks} tasks of job {}", job.0)),

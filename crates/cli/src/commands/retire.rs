@@ -33,10 +33,7 @@ pub(crate) fn retire(options: &RetireOptions) -> Result<(), CliError> {
         let mut nodes = query_first_node(&addrs, &connect_options).await?.members;
         nodes.retain(|member| member.role != Role::Client);
         if names_all(&options.workers, &nodes) {
-            let stayed = Cluster::retire_all(&join, connect_options, &nodes).await?;
-            if !stayed.is_empty() {
-                return Err(CliError::EarlierNodesStay(stayed.join(", ")));
-            }
+            Cluster::retire_all(&join, connect_options, &nodes).await?;
             return print(format_args!("{names} left; 0 outputs were moved before, since no node remains"));
         }
         let cluster = Cluster::connect_any(&join, connect_options).await?;

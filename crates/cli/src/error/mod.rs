@@ -44,8 +44,6 @@ pub(crate) enum CliError {
     GaveUp { error: Box<CliError>, advice: &'static str },
     #[error("{}", sanitize(.0))]
     NotRetired(String),
-    #[error("these nodes run an earlier release, and have not left: {}; stop them with Ctrl-C", sanitize(.0))]
-    EarlierNodesStay(String),
     #[error("--join and --scheduler-file both name the cluster: give one of them")]
     ConflictingJoinTargets,
     #[error("a scheduler that opens no port has no address for --scheduler-file: leave out --no-listen")]
@@ -203,7 +201,6 @@ impl CliError {
             | CliError::Access(_)
             | CliError::GaveUp { .. }
             | CliError::NotRetired(_)
-            | CliError::EarlierNodesStay(_)
             | CliError::Unconfirmed { .. }
             | CliError::WriteSchedulerFile { .. }
             | CliError::SchedulerFileTimeout { .. }

@@ -61,39 +61,16 @@ const TARGET_ALIASES: [(&str, &str); 8] = [
     ("starling::cli", "starling_cli"),
 ];
 
-/// The log targets of released programs, with the modules that now have their events.
-const MOVED_TARGETS: [(&str, &str); 13] = [
-    ("starling_cli::client", "starling_cli::commands::client"),
-    ("starling_cli::connection", "starling_cli::cluster::connection"),
-    ("starling_cli::local_secret", "starling_cli::cluster::local_secret"),
-    ("starling_cli::service_manager", "starling_cli::node::service_manager"),
-    ("starling_cli::sql", "starling_cli::commands::sql"),
-    ("starling_cli::traces", "starling_cli::node::traces"),
-    ("starling_remote::hosted", "starling_remote::hosting::table"),
-    ("starling_remote::message", "starling_remote::mailbox::dispatch"),
-    ("starling_remote::peer", "starling_remote::links::peer"),
-    ("starling_remote::route", "starling_remote::routing::route"),
-    ("starling_remote::serve", "starling_remote::actors::serve"),
-    ("starling_remote::spawned", "starling_remote::actors::spawned"),
-    ("starling_remote::spawned", "starling_remote::hosting::snapshots"),
-];
-
-/// Repeats each filter directive for its target's [`TARGET_ALIASES`] and [`MOVED_TARGETS`].
+/// Repeats each filter directive for its target's [`TARGET_ALIASES`]. The copies come first, so that an explicit
+/// directive for an alias overrides them.
 fn expand_aliases(filter: &str) -> String {
-    add_aliases(&add_aliases(filter, &TARGET_ALIASES), &MOVED_TARGETS)
-}
-
-/// The copies of the directives come first, so that an explicit directive for an alias overrides them.
-fn add_aliases(filter: &str, aliases: &[(&str, &str)]) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (path, alias) in aliases {
+        for (path, alias) in TARGET_ALIASES {
             if let Some(module) = target.strip_prefix(path) {
                 directives.push(format!("{alias}{module}{level}"));
-            } else if path.split_once("::").is_some_and(|(crate_name, _)| crate_name == target)
-                && !alias.starts_with(&format!("{target}::"))
-            {
+            } else if path.split_once("::").is_some_and(|(crate_name, _)| crate_name == target) {
                 directives.push(format!("{alias}{level}"));
             }
         }
@@ -231,12 +208,6 @@ mod tests {
         assert!(expand_aliases("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
         let parsed = EnvFilter::try_new(filter).unwrap().to_string();
         assert!(parsed.contains("starling_link=off") && !parsed.contains("starling_link=debug"), "{parsed}");
-    }
-
-    #[test]
-    fn a_directive_follows_a_module_that_has_moved() {
-        assert!(expand_aliases("starling::cli::sql::shell=off").starts_with("starling_cli::commands::sql::shell=off,"));
-        assert_eq!(expand_aliases("starling_remote=debug"), "starling_remote=debug");
     }
 
     #[test]

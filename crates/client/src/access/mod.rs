@@ -53,9 +53,6 @@ pub enum AccessError {
     /// The new secret cannot be stored, or its file cannot be read.
     #[error("the secret was not rotated: {}", describe_store_error(.0))]
     NewSecret(#[source] SecretError),
-    /// Never returned, since every supported protocol has rotations.
-    #[error("the secret was not rotated, since some nodes would be shut out: upgrade {}", MemberProblem::list(.0))]
-    EarlierProtocol(Vec<MemberProblem>),
     /// These members or voters would miss a rotation. [`RotateOptions::force`] proceeds without them.
     #[error(
         "the secret was not rotated, since some nodes would be shut out: {}; bring them back, or rotate with --force and \
@@ -109,11 +106,6 @@ impl AccessControl {
     pub fn issue_ticket(&self, role: TicketRole, valid_for: Duration) -> Result<Ticket, AccessError> {
         let addrs = addresses::for_ticket(self.members(), self.joined_addr.as_ref());
         Ok(Ticket::issue(&self.secret("issuing a ticket")?, role, valid_for, &addrs)?)
-    }
-
-    /// Always empty, since every supported protocol has tickets.
-    pub async fn members_without_tickets(&self) -> Vec<MemberProblem> {
-        Vec::new()
     }
 
     /// Revokes a ticket, and waits until all members have confirmed that, or for about 15 seconds. Its holders are

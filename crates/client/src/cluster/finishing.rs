@@ -6,8 +6,8 @@ use starling_runtime::task::ClientError;
 use super::Cluster;
 
 impl Cluster {
-    /// From now on, a running Python task finishes its call if a failure makes it unneeded, or the release of one of
-    /// these tasks does.
+    /// From now on, a running Python task finishes its call when it becomes unneeded. A scheduler of protocol 15 allows
+    /// that only after a failure, or the release of one of these tasks.
     #[doc(hidden)]
     pub fn let_calls_finish(&self, tasks: &[TaskId]) {
         self.client.let_calls_finish(tasks);

@@ -15,7 +15,6 @@ use super::Cluster;
 
 /// The tasks that a report is about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Scope {
     /// The tasks that this client has submitted and not detached.
     #[default]
@@ -26,7 +25,6 @@ pub enum Scope {
 
 /// The workers and jobs of a cluster, as its scheduler knows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct SchedulerInfo {
     /// The workers, with their tasks and outputs.
     pub workers: Vec<WorkerReport>,

@@ -53,7 +53,6 @@ pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 
 /// The options of connecting to a running cluster.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ConnectOptions {
     /// An explicit cluster secret or [ticket](Ticket::to_secret).
     pub secret: Option<ClusterSecret>,
@@ -564,6 +563,7 @@ impl Cluster {
     }
 
     /// The client's handle on the mesh.
+    #[doc(hidden)]
     pub fn mesh(&self) -> &Mesh {
         self.client.mesh()
     }

@@ -15,7 +15,6 @@ const SYMBOLIZE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reasons why there is no profile. No task is affected.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ProfileError {
     /// The worker list is unavailable, or the named worker does not exist.
     #[error(transparent)]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use starling_core::ids::NodeId;
-use starling_link::{Hello, MemberStatus, NodeStatus, VoteRelease, question};
+use starling_link::{Hello, MemberStatus, VoteRelease, question};
 use starling_runtime::mesh::{Access, Mesh, MeshError, Multiaddr, Role};
 use starling_runtime::task::ClientError;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,8 +16,8 @@ use crate::visit::join_mesh;
 /// The longest time for taking the votes, including an election.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The time in which a new leader has promoted the learners that it wants.
-const PROMOTION_TIME: Duration = Duration::from_secs(3);
+/// The longest wait for gossip about a member.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest wait for nodes that were told to leave, and do not report when they have.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -59,20 +59,13 @@ impl Cluster {
 
     /// Asks one leader after the other, until one that stays confirms that these nodes have no votes.
     async fn release_votes(&self, nodes: &[NodeId]) -> Result<(), String> {
-        let (hello, first_leader) = (Hello::ReleaseVotes { nodes: nodes.to_vec() }, self.leader());
+        let hello = Hello::ReleaseVotes { nodes: nodes.to_vec() };
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         while Instant::now() < deadline {
             if let Some(leader) = self.leader() {
                 match question::ask_within(RELEASE_TIMEOUT, self.mesh(), leader, &hello).await {
                     Ok(VoteRelease::Done) => return Ok(()),
                     Ok(VoteRelease::Refused(reason)) => return Err(format!("{reason}: {REMEDY}")),
-                    Err(MeshError::EarlierProtocol { .. }) => {
-                        if Some(leader) != first_leader {
-                            sleep(PROMOTION_TIME).await;
-                        }
-                        let status = question::ask(self.mesh(), leader, &Hello::Status).await;
-                        return check_handover(&status.map_err(|error| error.to_string())?, nodes);
-                    }
                     Ok(VoteRelease::AskNextLeader) | Err(_) => {}
                 }
             }
@@ -90,13 +83,13 @@ impl Cluster {
             nodes.retain(|node| self.mesh().member(*node).is_some());
         }
         if let Some(leader) = self.leader() {
-            // An error means that the leader has changed, or is of an earlier release. Both let the nodes vote.
+            // An error means that the leader has changed, which also lets the nodes vote.
             let _ = question::ask::<()>(self.mesh(), leader, &Hello::AllowVotes { nodes }).await;
         }
     }
 
     /// Ends a cluster: each of these nodes finishes its running tasks, and leaves. No output moves, and the voters keep
-    /// their votes. Returns the names of the nodes of an earlier release that have stayed.
+    /// their votes.
     ///
     /// # Errors
     /// The cluster cannot be joined, or this client has only a ticket.
@@ -105,50 +98,29 @@ impl Cluster {
         addrs: &[Multiaddr],
         options: ConnectOptions,
         nodes: &[MemberStatus],
-    ) -> Result<Vec<String>, ClusterError> {
+    ) -> Result<(), ClusterError> {
         let mesh = join_mesh(addrs, options.secret()?, "retire").await?.mesh;
-        let stayed = Box::pin(retire_members(&mesh, addrs, options, nodes)).await;
+        let outcome = Box::pin(retire_members(&mesh, nodes)).await;
         mesh.shutdown().await;
-        stayed
+        outcome
     }
 }
 
-async fn retire_members(
-    mesh: &Mesh,
-    addrs: &[Multiaddr],
-    options: ConnectOptions,
-    nodes: &[MemberStatus],
-) -> Result<Vec<String>, ClusterError> {
+async fn retire_members(mesh: &Mesh, nodes: &[MemberStatus]) -> Result<(), ClusterError> {
     let terms = Hello::Retire.terms();
     mesh.access().require(terms.opener, terms.what)?;
     // A node that cannot be reached fails the request before any has left.
-    let protocols = join_all(nodes.iter().map(|member| protocol_when_known(mesh, member.node))).await;
-    let (mut current, mut earlier) = (Vec::new(), Vec::new());
-    for (member, protocol) in nodes.iter().zip(protocols) {
-        if protocol? >= starling_core::protocol::V15 { current.push(member) } else { earlier.push(member) }
-    }
-    if !earlier.is_empty() {
-        // Such a node leaves only at the word of a scheduler, which lets the last ones go if they hold nothing.
-        let cluster = Cluster::connect_any(addrs, options).await?;
-        cluster.client.shrink(earlier.iter().map(|member| member.node).collect());
-        let deadline = Instant::now() + DEPARTURE_TIMEOUT;
-        while !earlier.is_empty() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            earlier.retain(|member| mesh.member(member.node).is_some());
-        }
-        // The leader may be gone.
-        let _ = timeout(PROMOTION_TIME, cluster.shutdown()).await;
-    }
-    for outcome in join_all(current.iter().map(|member| retire_member(mesh, member.node))).await {
+    try_join_all(nodes.iter().map(|member| check_reachable(mesh, member.node))).await?;
+    for outcome in join_all(nodes.iter().map(|member| retire_member(mesh, member.node))).await {
         outcome?;
     }
-    Ok(earlier.into_iter().map(|member| member.name.clone()).collect())
+    Ok(())
 }
 
-async fn protocol_when_known(mesh: &Mesh, node: NodeId) -> Result<u32, MeshError> {
+async fn check_reachable(mesh: &Mesh, node: NodeId) -> Result<(), MeshError> {
     // Without gossip about the node, the question fails with the reason.
-    let _ = timeout(PROMOTION_TIME, mesh.met(|member| member.node == node)).await;
-    question::protocol_of(mesh, node).await
+    let _ = timeout(GOSSIP_TIMEOUT, mesh.met(|member| member.node == node)).await;
+    question::protocol_of(mesh, node).await.map(drop)
 }
 
 /// Returns when the node has left.
@@ -156,19 +128,4 @@ async fn retire_member(mesh: &Mesh, node: NodeId) -> Result<(), MeshError> {
     let mut link = Hello::Retire.open(mesh, node).await?;
     while link.rx.recv().await.is_some() {}
     Ok(())
-}
-
-/// For a leader of an earlier release, which only gives the vote of a node that leaves to a learner.
-fn check_handover(status: &NodeStatus, nodes: &[NodeId]) -> Result<(), String> {
-    let Some(quorum) = &status.quorum else { return Ok(()) };
-    let stays = |node: &&NodeId| !nodes.contains(node) && status.members.iter().any(|member| member.node == **node);
-    let votes = quorum.voters.iter().filter(|voter| nodes.contains(voter)).count();
-    if votes == 0 || quorum.voters.len() > 1 && quorum.learners.iter().filter(stays).count() >= votes {
-        return Ok(());
-    }
-    Err(format!(
-        "no other node can take its vote, and the leader {} runs an earlier release, which cannot shrink the voters: \
-         upgrade that, or {REMEDY}",
-        status.name
-    ))
 }

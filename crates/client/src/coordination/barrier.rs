@@ -18,7 +18,6 @@ pub struct Barrier {
 
 /// The result of passing a barrier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Passed {
     /// The barrier's generation. It is the same for all parties, and increases each time the barrier is passed.
     pub generation: u64,

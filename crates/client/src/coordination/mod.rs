@@ -48,7 +48,6 @@ pub use starling_core::coordination::Refused;
 
 /// The errors of coordination.
 #[derive(Clone, Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum CoordinationError {
     /// The request was refused. Nothing has changed, except after [`Refused::Expired`], when the outcome is unknown.
     #[error(transparent)]

@@ -15,7 +15,6 @@ use crate::cluster::Cluster;
 
 /// An event of a topic.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct LoggedEvent {
     /// The event's number in its topic. The numbers begin with 1 and have no gaps.
     pub number: u64,

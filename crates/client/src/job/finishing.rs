@@ -1,5 +1,5 @@
-//! Lets the running tasks of this job finish their calls after a failure or an interrupt, and their
-//! writes after a cancellation too.
+//! Lets the running tasks of this job finish their calls when they become unneeded. Only a scheduler of protocol 15
+//! needs the marked tasks and the writes.
 
 use starling_core::fixed::FixedSet;
 use starling_core::ids::{JobId, NodeId, TaskId};
@@ -33,8 +33,7 @@ impl JobClient {
     pub(crate) async fn finishing_workers(&self) -> Result<Vec<NodeId>, ClientError> {
         match self.request(|token| ClientMessage::FinishingWorkers { token, job: self.job }).await? {
             ClientReply::FinishingWorkers { nodes, .. } => Ok(nodes),
-            // A scheduler before protocol 14 lets no call finish.
-            _ => Ok(Vec::new()),
+            _ => Err(super::requests::unexpected_reply()),
         }
     }
 }

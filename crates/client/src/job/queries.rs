@@ -118,8 +118,6 @@ impl JobClient {
     pub(crate) async fn exchanges(&self) -> Result<Vec<ExchangeStats>, ClientError> {
         match self.request(|token| ClientMessage::Exchanges { token }).await? {
             ClientReply::Exchanges { exchanges, .. } => Ok(exchanges),
-            // A scheduler of protocol 10 counts none.
-            ClientReply::Base(ToClient::WhoHas { .. }) => Ok(Vec::new()),
             _ => Err(unexpected_reply()),
         }
     }

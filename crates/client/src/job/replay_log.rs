@@ -12,10 +12,10 @@ use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, Term};
 use starling_core::protocol::ClientMessage::{self, Base};
 use starling_core::spec::TaskSpec;
-use starling_core::wire::{FromClient, PROTOCOL_VERSION};
+use starling_core::wire::FromClient;
 
 use super::IDS_MAX;
-use starling_link::{Decoding, frame_with};
+use starling_link::frame_with;
 
 /// The minimum log size, in bytes, that triggers compaction. Above it, the log is compacted when it has doubled.
 const COMPACT_BYTES_MIN: usize = 32 * 1024 * 1024;
@@ -39,8 +39,6 @@ pub(super) struct ReplayLog {
 #[derive(Debug)]
 struct SentMessage {
     frame: Bytes,
-    /// The protocol of the link that it was encoded for.
-    protocol: u32,
     /// The indices of its tasks or values; `None` if they may not be contiguous.
     indices: Option<Range<u32>>,
 }
@@ -62,9 +60,9 @@ struct NeededTasks {
 impl ReplayLog {
     /// Appends the encoded frame of a submission or of scattered values. Their indices follow those of the previous
     /// message, and are below `end`.
-    pub(super) fn push(&mut self, frame: Bytes, protocol: u32, end: u32) {
+    pub(super) fn push(&mut self, frame: Bytes, end: u32) {
         let indices = Some(std::mem::replace(&mut self.end, end)..end);
-        self.store(SentMessage { frame, protocol, indices });
+        self.store(SentMessage { frame, indices });
     }
 
     fn store(&mut self, message: SentMessage) {
@@ -91,7 +89,7 @@ impl ReplayLog {
         let mut append = |message: FromClient| {
             // A message that was decoded can be encoded again.
             if let Ok(frame) = frame_with(term, &Base(message)) {
-                self.store(SentMessage { frame, protocol: PROTOCOL_VERSION, indices: None });
+                self.store(SentMessage { frame, indices: None });
             }
         };
         let values: Vec<_> = values.into_iter().map(|(index, nbytes)| (index, nbytes, Vec::new())).collect();
@@ -146,12 +144,11 @@ impl ReplayLog {
         let mut needed = NeededTasks::default();
         let mut inputs: FixedSet<u32> = FixedSet::default();
         let is_needed = |index: u32, inputs: &FixedSet<u32>| is_held(index) || inputs.contains(&index);
-        for SentMessage { frame, protocol, indices } in self.sent.iter().rev() {
+        for SentMessage { frame, indices } in self.sent.iter().rev() {
             if indices.clone().is_some_and(|mut indices| !indices.any(|index| is_needed(index, &inputs))) {
                 continue;
             }
-            let decoding = Decoding::<ClientMessage>::for_protocol(*protocol);
-            match postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| decoding.first(rest)) {
+            match postcard::from_bytes::<(Term, ClientMessage)>(frame).map(|(_, message)| message) {
                 Ok(Base(FromClient::Submit { tasks, .. })) => {
                     for spec in tasks.into_iter().rev() {
                         if is_needed(spec.task.index, &inputs) {
@@ -210,13 +207,12 @@ mod tests {
     fn submit(log: &mut ReplayLog, tasks: Vec<TaskSpec>) {
         let end = tasks.last().unwrap().task.index + 1;
         let message = FromClient::Submit { job: JOB, token: 1, kinds: Vec::new(), tasks };
-        // A job may have used links of both protocols.
-        log.push(frame_with(Term(9), &message).unwrap(), 10, end);
+        log.push(frame_with(Term(9), &Base(message)).unwrap(), end);
     }
 
     fn scatter(log: &mut ReplayLog, index: u32) {
         let message = FromClient::Scattered { job: JOB, values: vec![(index, 10, Vec::new())] };
-        log.push(frame_with(Term(9), &Base(message)).unwrap(), PROTOCOL_VERSION, index + 1);
+        log.push(frame_with(Term(9), &Base(message)).unwrap(), index + 1);
     }
 
     /// The tasks with their `wanted` option, the values, the failures, the end, and the released tasks.

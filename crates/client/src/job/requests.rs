@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use starling_core::explain::Explanation;
 use starling_core::ids::{NodeId, TaskId, WorkerId};
-use starling_core::protocol::{ClientMessage, ClientReply, Envelope};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, ToClient, WorkerInfo};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
@@ -36,9 +36,9 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl JobClient {
-    /// Like [`JobClient::request`], for a request and reply that exist in protocol 10.
+    /// Like [`JobClient::request`], for a base message that is answered by one.
     pub(super) async fn ask(&self, message: impl FnOnce(u64) -> FromClient) -> Result<ToClient, ClientError> {
-        into_v10_reply(self.request(|token| message(token).into()).await?)
+        base_reply(self.request(|token| message(token).into()).await?)
     }
 
     /// Sends a request with a new token, and waits for the reply.
@@ -85,8 +85,10 @@ impl JobClient {
         if let Some(error) = self.unsent_failure_of(task) {
             return Err(error);
         }
-        match self.ask(|token| FromClient::Explain { token, task }).await? {
-            ToClient::Explained { explanation, .. } => Ok(super::function_names::name_in_explanation(explanation)),
+        match self.request(|token| FromClient::Explain { token, task }.into()).await? {
+            ClientReply::Explained { explanation, .. } => {
+                Ok(super::function_names::name_in_explanation(explanation.into()))
+            }
             _ => Err(unexpected_reply()),
         }
     }
@@ -190,9 +192,10 @@ impl MovedOutputs {
     }
 }
 
-/// Converts a reply to its protocol 10 form, which the public methods return.
-pub(super) fn into_v10_reply(reply: ClientReply) -> Result<ToClient, ClientError> {
-    reply.into_v10().ok_or_else(unexpected_reply)
+/// Unwraps a reply that has to be a base message.
+pub(super) fn base_reply(reply: ClientReply) -> Result<ToClient, ClientError> {
+    let ClientReply::Base(message) = reply else { return Err(unexpected_reply()) };
+    Ok(message)
 }
 
 /// The error for a reply of the wrong type. That is a scheduler bug, so its other messages cannot be trusted either.

@@ -29,11 +29,11 @@ impl JobClient {
             if !self.is_viewer {
                 messages.extend(state.version_messages(self.job));
                 // The scheduler defers these until the job is restored. They must precede its cancellations.
+                let lets_calls_finish = ClientMessage::LetCallsFinish { job: self.job, tasks: Vec::new() };
+                messages.extend(state.lets_calls_finish.then_some(lets_calls_finish));
                 messages.extend(state.write_messages(self.job));
                 messages.extend(state.restore_messages(self.job).into_iter().map(Into::into));
                 messages.extend(state.fire_and_forget_messages());
-                let lets_calls_finish = ClientMessage::LetCallsFinish { job: self.job, tasks: Vec::new() };
-                messages.extend(state.lets_calls_finish.then_some(lets_calls_finish));
             }
             messages.extend(state.restore_detaching());
             messages.extend(state.watch_messages().into_iter().map(Into::into));

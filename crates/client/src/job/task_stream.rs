@@ -8,7 +8,7 @@ use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
 
-use super::requests::{into_v10_reply, unexpected_reply};
+use super::requests::{base_reply, unexpected_reply};
 use super::writer::Queued;
 use super::{JobClient, PendingRequest};
 
@@ -39,7 +39,7 @@ impl JobClient {
     }
 
     pub(crate) async fn task_stream_page(&self, page: PendingPage) -> Result<StreamPage, ClientError> {
-        match into_v10_reply(page.answer.await.map_err(|_| self.scheduler_lost())?)? {
+        match base_reply(page.answer.await.map_err(|_| self.scheduler_lost())?)? {
             ToClient::TaskStream { page, .. } => Ok(*page),
             _ => Err(unexpected_reply()),
         }

@@ -11,7 +11,7 @@ use starling_runtime::mesh::{LinkError, LinkSender};
 use tokio::sync::oneshot;
 
 use super::{IDS_MAX, JobClient, JobState};
-use starling_link::{Encoding, frame_in};
+use starling_link::frame_with;
 
 /// The maximum number of tasks in one submission.
 const SUBMIT_TASKS: usize = 2048;
@@ -54,7 +54,7 @@ impl JobState {
 impl JobClient {
     /// Sends the queue over a link of this term, until the link is closed or the client is dropped. Keeps the client
     /// alive only while it sends.
-    pub(crate) async fn send_queued(client: Weak<JobClient>, link: LinkSender, term: Term, protocol: u32) {
+    pub(crate) async fn send_queued(client: Weak<JobClient>, link: LinkSender, term: Term) {
         loop {
             let Some(this) = client.upgrade() else { return };
             if link.is_closed() {
@@ -71,7 +71,7 @@ impl JobClient {
                     }
                 }
                 NextToSend::Send(queue) => {
-                    let mut sending = QueueSender { client: &this, link: &link, term, protocol, failure: None };
+                    let mut sending = QueueSender { client: &this, link: &link, term, failure: None };
                     sending.send_all(queue).await;
                     if let Some(failure) = sending.failure {
                         return this.handle_send_error(&failure);
@@ -115,7 +115,6 @@ struct QueueSender<'a> {
     client: &'a JobClient,
     link: &'a LinkSender,
     term: Term,
-    protocol: u32,
     failure: Option<SendError>,
 }
 
@@ -183,7 +182,7 @@ impl QueueSender<'_> {
     /// Sends a message and appends it to the replay log. All tasks and scattered values below `end` then count as sent.
     async fn send_logged(&mut self, message: FromClient, end: u32) {
         let Some(frame) = self.encode(message.into()) else { return };
-        self.client.lock().replay_log.push(frame.clone(), self.protocol, end);
+        self.client.lock().replay_log.push(frame.clone(), end);
         self.send_frame(frame).await;
     }
 
@@ -193,11 +192,9 @@ impl QueueSender<'_> {
         }
     }
 
-    /// `None` after an error, or if the scheduler's protocol lacks the message.
+    /// `None` after an error.
     fn encode(&mut self, message: ClientMessage) -> Option<Bytes> {
-        let message = message.for_protocol(self.protocol)?;
-        let frame = frame_in(&Encoding::for_protocol(self.protocol), self.term, message);
-        frame.map_err(|error| self.fail(error.into())).ok()?
+        frame_with(self.term, &message).map_err(|error| self.fail(error.into())).ok()
     }
 
     async fn send_frame(&mut self, frame: Bytes) {

@@ -20,7 +20,6 @@ use crate::cluster::Cluster;
 
 /// The reasons why there is no report. No file is left of it.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ReportError {
     /// The scheduler did not give the recorded tasks.
     #[error(transparent)]

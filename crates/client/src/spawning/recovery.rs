@@ -7,7 +7,7 @@ use futures::{FutureExt, StreamExt, stream};
 use starling_core::directory::STATE_UNAVAILABLE;
 use starling_core::ids::NodeId;
 use starling_link::{Hello, question};
-use starling_runtime::mesh::{Member, MeshError, Role};
+use starling_runtime::mesh::{Member, Role};
 
 use super::spawn::ActorsError;
 use crate::cluster::Cluster;
@@ -61,10 +61,6 @@ impl Cluster {
             match answer {
                 Ok(Some(outcome)) => return outcome.map_err(ActorsError::Refused),
                 Ok(None) => {}
-                // Such a leader keeps no actor that it gives up.
-                Err(MeshError::EarlierProtocol { .. }) => {
-                    error = ActorsError::Refused(format!("no actor of the name {name} waits for its state"));
-                }
                 Err(other) => error = ActorsError::NotKnown(other.to_string()),
             }
         }

@@ -103,15 +103,14 @@ impl Schema {
         self.nodes.first().is_some_and(|root| root.needs_check)
     }
 
-    /// The layout that should follow a value. `None` if the type needs none, if it is too large, or if some node may
-    /// not know layouts.
+    /// The layout that should follow a value. `None` if the type needs none, or if it is too large.
     pub fn layout(&self) -> Option<&[u8]> {
-        self.layout.as_deref().filter(|_| crate::is_upgraded())
+        self.layout.as_deref()
     }
 
     /// As [`layout`](Schema::layout), for a list of this type.
     pub fn list_layout(&self) -> Option<&[u8]> {
-        self.list_layout.get_or_init(|| self.encode_layout(Layout::of_list)).as_deref().filter(|_| crate::is_upgraded())
+        self.list_layout.get_or_init(|| self.encode_layout(Layout::of_list)).as_deref()
     }
 
     fn encode_layout(&self, layout_of: fn(&[Node]) -> Layout) -> Option<Vec<u8>> {

@@ -12,12 +12,10 @@ use super::{
 
 /// A client's identity at the coordinator, a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct SessionId(pub u128);
 
 /// The identity of a request. The numbers of a session's requests grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct RequestId {
     /// The session that sent the request.
     pub session: SessionId,
@@ -27,7 +25,6 @@ pub struct RequestId {
 
 /// The kind of a lease. Each kind has its own names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum LeaseKind {
     /// A lock, which has one lease at a time.
     Lock,
@@ -37,7 +34,6 @@ pub enum LeaseKind {
 
 /// The name of a lock or a semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct LeaseName {
     /// Lock or semaphore.
     pub kind: LeaseKind,
@@ -50,7 +46,6 @@ pub type Path = Vec<String>;
 
 /// A mutating request. It is appended to the log once it can be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Change {
     /// Takes a lease of a lock or semaphore. Waits for a free one. Answered by [`Outcome::Granted`].
     Acquire {
@@ -126,7 +121,6 @@ pub enum Change {
 
 /// A read-only request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Read {
     /// The number of taken leases. Answered by [`Outcome::Count`].
     Leases(LeaseName),
@@ -155,7 +149,6 @@ pub enum Read {
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Ask {
     /// Changes something.
     Change(Change),
@@ -172,7 +165,6 @@ pub enum Ask {
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Outcome {
     /// The request was executed.
     Done,
@@ -205,7 +197,6 @@ pub enum Outcome {
 
 /// An event of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Logged {
     /// The event's number in its topic, counted from 1.
     pub number: u64,
@@ -218,7 +209,6 @@ pub struct Logged {
 
 /// The reason why a request was refused. The request has changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Refused {
     /// The name is empty or too long.
     #[error("a name has 1 to {NAME_BYTES_MAX} bytes, and this one has {nbytes}")]
@@ -289,7 +279,6 @@ pub enum Refused {
 
 /// A message from a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FromSession {
     /// Sends a request. Answered once by [`ToSession::Answer`].
     Request {
@@ -320,7 +309,6 @@ pub enum FromSession {
 
 /// A message from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ToSession {
     /// The session is open. This is the first message on every link.
     Opened,
@@ -350,7 +338,6 @@ pub enum ToSession {
 
 /// An operation in the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Step {
     /// Opens a session.
     Open(SessionId),

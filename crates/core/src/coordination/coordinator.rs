@@ -15,12 +15,10 @@ const ACKNOWLEDGE_THRESHOLD_BYTES: u64 = 4 * 1024;
 
 /// A link that a session has opened. No two links have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(clippy::exhaustive_structs)]
 pub struct LinkId(pub u64);
 
 /// An event that the coordinator reacts to.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Event {
     /// A session has opened a link. Answered by [`ToSession::Opened`] or [`ToSession::NotOpened`].
     Joined {
@@ -52,7 +50,6 @@ pub enum Event {
 
 /// The actions that the caller must perform.
 #[derive(Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Effects {
     /// Messages to sessions, in order.
     pub to_sessions: Vec<(LinkId, ToSession)>,

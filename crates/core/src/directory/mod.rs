@@ -16,8 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::ids::{NodeId, Term, Time};
-use crate::ledger::Entry;
-use crate::protocol::{GivenUpActor, V15};
+use crate::protocol::{GivenUpActor, LedgerEntry};
 
 mod listing;
 mod registered;
@@ -34,18 +33,12 @@ pub use self::wire::{
     Incarnation, LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Restart, STATE_UNAVAILABLE, ToNode,
 };
 
-/// Another name of [`Placement`], for programs that use it.
-#[deprecated(note = "use `Placement`")]
-pub type Place = Placement;
-
 /// The time that a new directory waits for the reports of nodes, in microseconds.
 pub const RECOVERY_US: u64 = 2_000_000;
 /// The time that a node keeps its names after its link was lost, in microseconds.
 pub const GRACE_US: u64 = 5_000_000;
 /// The maximum number of names.
 pub const NAMES_MAX: usize = 2_000_000;
-/// The limit for claims while a node speaks a protocol before 15. As a leader, it would stop the actors beyond that.
-const NAMES_BEFORE_V15_MAX: usize = 100_000;
 /// The maximum number of spawned actors.
 pub const SPAWNED_MAX: usize = 10_000;
 /// The maximum number of spawned actors on one node.
@@ -61,12 +54,10 @@ const FAILED_MAX: usize = 1_024;
 
 /// A link of a node or client to the directory. An id is never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(clippy::exhaustive_structs)]
 pub struct LinkId(pub u64);
 
 /// An event that the directory reacts to.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Event {
     /// The ledger contains this actor. Comes before all other events.
     Restored(Arc<ActorSpec>),
@@ -95,11 +86,11 @@ pub enum Event {
         message: FromNode,
     },
     /// The ledger has recorded an entry.
-    Logged(Entry),
+    Logged(LedgerEntry),
     /// The ledger has not recorded an entry, or that is not known.
     NotLogged {
         /// The entry.
-        entry: Entry,
+        entry: LedgerEntry,
         /// The reason, for display.
         problem: String,
     },
@@ -109,12 +100,11 @@ pub enum Event {
 
 /// The messages and ledger entries that the directory wants to send.
 #[derive(Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Effects {
     /// Messages, in order for each link.
     pub to_nodes: Vec<(LinkId, ToNode)>,
     /// Entries for the ledger, in order.
-    pub to_log: Vec<Entry>,
+    pub to_log: Vec<LedgerEntry>,
     /// Links to close.
     pub to_close: Vec<LinkId>,
 }
@@ -133,8 +123,6 @@ pub struct Directory {
     links: BTreeMap<LinkId, NodeId>,
     /// All and only the names of actors that were registered by their nodes, not spawned.
     registered: RegisteredNames,
-    /// True if all nodes speak protocol 15.
-    is_upgraded: bool,
     /// All and only the names of spawned actors.
     spawned: BTreeMap<String, SpawnedActor>,
     /// The size of the spawned actors' arguments, in bytes.
@@ -156,8 +144,6 @@ struct KnownNode {
     /// The time when the link was lost; `None` while there is one.
     lost_at: Option<Time>,
     info: NodeInfo,
-    /// True if the node drains an actor that is stopped for good, and reports its end.
-    reports_stops: bool,
     /// All and only the names of registered actors on this node.
     registered: BTreeSet<Arc<str>>,
     /// All and only the names of spawned actors that this node runs or is starting.
@@ -186,7 +172,6 @@ impl Directory {
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
             registered: RegisteredNames::default(),
-            is_upgraded: false,
             spawned: BTreeMap::new(),
             spawned_bytes: 0,
             last_incarnation: 0,
@@ -222,20 +207,6 @@ impl Directory {
         unreported.extend(entry.spawned.iter().map(|name| Arc::from(name.as_str())));
         entry.unreported = Some(unreported);
         self.links.insert(link, node);
-    }
-
-    /// Notes the protocol of a node's link.
-    #[doc(hidden)]
-    pub fn set_protocol(&mut self, node: NodeId, protocol: u32) {
-        if let Some(node) = self.nodes.get_mut(&node) {
-            node.reports_stops = protocol >= V15;
-        }
-    }
-
-    /// Notes whether all nodes speak protocol 15.
-    #[doc(hidden)]
-    pub fn set_upgraded(&mut self, is_upgraded: bool) {
-        self.is_upgraded = is_upgraded;
     }
 
     fn on_unlinked(&mut self, now: Time, link: LinkId) {
@@ -322,7 +293,7 @@ impl Directory {
             // An actor that holds its name keeps it, also if an earlier node has joined since.
             None => {
                 let holder = Holder { node, actor: reported.actor, type_name: reported.type_name };
-                self.register(&reported.name, holder, NAMES_MAX).is_ok()
+                self.register(&reported.name, holder).is_ok()
             }
         };
         if !is_holder {
@@ -352,7 +323,7 @@ impl Directory {
     }
 
     /// Registers a name for a node's actor. The error is the answer to the node.
-    fn register(&mut self, name: &str, holder: Holder, names_max: usize) -> Result<(), Answer> {
+    fn register(&mut self, name: &str, holder: Holder) -> Result<(), Answer> {
         if let Some(spawned) = self.spawned.get(name) {
             let holder = spawned.node().map(Answer::Taken);
             let problem = format!("an actor with the name {name} is spawned, but is not running at the moment");
@@ -364,9 +335,8 @@ impl Directory {
             return Err(Answer::Taken(node));
         }
         check_name(name).map_err(Answer::Problem)?;
-        if earlier_node.is_none() && self.registered.len() + self.spawned.len() >= names_max {
-            let remedy = if names_max < NAMES_MAX { ": upgrade all nodes to raise it" } else { "" };
-            return Err(Answer::Problem(format!("the limit of {names_max} names is reached{remedy}")));
+        if earlier_node.is_none() && self.registered.len() + self.spawned.len() >= NAMES_MAX {
+            return Err(Answer::Problem(format!("the limit of {NAMES_MAX} names is reached")));
         }
         let Some(known_node) = self.nodes.get_mut(&holder.node) else {
             return Err(Answer::Problem("its link is closed".to_owned()));
@@ -402,8 +372,7 @@ impl Directory {
                 }
             }
             Ask::Claim { name, actor, type_name } => {
-                let names_max = if self.is_upgraded { NAMES_MAX } else { NAMES_BEFORE_V15_MAX };
-                let claimed = self.register(&name, Holder { node, actor, type_name }, names_max);
+                let claimed = self.register(&name, Holder { node, actor, type_name });
                 effects.answer(reply_to, claimed.err().unwrap_or(Answer::Done));
             }
             Ask::Spawn(spec) => self.on_spawn(reply_to, spec, effects),
@@ -461,7 +430,6 @@ impl Directory {
     }
 
     /// True if the request that has spawned the actor of this name still waits for it to run.
-    #[doc(hidden)]
     pub fn is_first_start(&self, name: &str) -> bool {
         self.spawned.get(name).is_some_and(SpawnedActor::is_first_start)
     }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::spawned::{RETRY_US, SpawnPhase, SpawnedActor, WAITERS_MAX};
 use super::{ActorSpec, Answer, Directory, Effects, FAILED_MAX, ReplyTo, SPAWNED_MAX, ToNode};
 use crate::ids::Time;
-use crate::ledger::Entry;
 use crate::protocol::{GivenUpActor, LedgerEntry};
 
 /// The delay before giving an actor up is retried, in microseconds. In an upgrade, each attempt asks all nodes.
@@ -62,7 +61,7 @@ impl Removal {
 
     fn log(&mut self, name: &str, effects: &mut Effects) {
         self.step = RemovalStep::Logging;
-        effects.to_log.push(Entry::ForgetActor(name.to_owned()));
+        effects.to_log.push(LedgerEntry::ForgetActor(name.to_owned()));
     }
 }
 
@@ -162,7 +161,8 @@ impl Directory {
             && let Some(link) = node.link
         {
             effects.send(link, ToNode::Stop { name: name.to_owned(), actor: holder.actor, is_over });
-            if is_over && node.reports_stops {
+            // The node drains an actor that is stopped for good, and reports its end.
+            if is_over {
                 return;
             }
         }
@@ -195,17 +195,16 @@ impl Directory {
 
     fn revive(&mut self, spec: Arc<ActorSpec>, effects: &mut Effects) {
         self.failed.retain(|(failed, _)| *failed != spec.name);
-        effects.to_log.push(Entry::Actor(spec.clone()));
+        effects.to_log.push(LedgerEntry::Actor(spec.clone()));
         self.insert(SpawnedActor::revived(spec));
     }
 }
 
-/// What the released events and effects cannot express.
-#[doc(hidden)]
+/// The actors that were given up, which the ledger keeps.
 impl Directory {
     /// The entry that the ledger should record for one of [`Effects::to_log`].
-    pub fn ledger_entry(&self, entry: &Entry) -> LedgerEntry {
-        if let Entry::ForgetActor(name) = entry
+    pub fn ledger_entry(&self, entry: &LedgerEntry) -> LedgerEntry {
+        if let LedgerEntry::ForgetActor(name) = entry
             && let Some(SpawnPhase::Forgetting { removal, .. }) = self.spawned.get(name).map(|spawned| &spawned.phase)
         {
             let give_up = |reason: &str, is_replaced| LedgerEntry::GiveUpActor {
@@ -222,7 +221,7 @@ impl Directory {
                 RemovalCause::Ended | RemovalCause::Stopped => {}
             }
         }
-        entry.clone().into()
+        entry.clone()
     }
 
     /// Takes the ledger's list of actors that were given up. It must be current at each [`Event::Logged`](super::Event).

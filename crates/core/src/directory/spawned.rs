@@ -10,7 +10,7 @@ use super::{
     ToNode, check_name,
 };
 use crate::ids::{NodeId, Time};
-use crate::ledger::Entry;
+use crate::protocol::LedgerEntry;
 
 /// The wait after an actor's first failure, in microseconds. Each further failure doubles it, up to [`BACKOFF_US_MAX`].
 const BACKOFF_US: u64 = 100_000;
@@ -247,7 +247,7 @@ impl Directory {
             Err(answer) => return effects.answer(reply_to, answer),
         }
         self.failed.retain(|(failed, _)| failed != name);
-        effects.to_log.push(Entry::Actor(spec.clone()));
+        effects.to_log.push(LedgerEntry::Actor(spec.clone()));
         self.insert(SpawnedActor { waiters: vec![reply_to], ..SpawnedActor::new(spec, SpawnPhase::Logging) });
     }
 
@@ -277,9 +277,9 @@ impl Directory {
         self.choose_node(spec, NodePreference::None).map(drop).map_err(Answer::Problem)
     }
 
-    pub(super) fn on_logged(&mut self, now: Time, entry: &Entry, effects: &mut Effects) {
+    pub(super) fn on_logged(&mut self, now: Time, entry: &LedgerEntry, effects: &mut Effects) {
         match entry {
-            Entry::Actor(spec) => {
+            LedgerEntry::Actor(spec) => {
                 let same_actor = self.spawned.get_mut(&spec.name).filter(|spawned| spawned.spec.id == spec.id);
                 if let Some(spawned) = same_actor
                     && matches!(spawned.phase, SpawnPhase::Logging)
@@ -288,14 +288,14 @@ impl Directory {
                     self.start_actor(now, &spec.name, effects);
                 }
             }
-            Entry::ForgetActor(name) => self.on_forgotten(name, effects),
+            LedgerEntry::ForgetActor(name) => self.on_forgotten(name, effects),
             _ => {}
         }
     }
 
-    pub(super) fn on_not_logged(&mut self, now: Time, entry: &Entry, problem: &str, effects: &mut Effects) {
+    pub(super) fn on_not_logged(&mut self, now: Time, entry: &LedgerEntry, problem: &str, effects: &mut Effects) {
         match entry {
-            Entry::Actor(spec) => {
+            LedgerEntry::Actor(spec) => {
                 let same_actor = self.spawned.get(&spec.name).filter(|spawned| spawned.spec.id == spec.id);
                 let Some(spawned) = same_actor.filter(|spawned| matches!(spawned.phase, SpawnPhase::Logging)) else {
                     return;
@@ -308,7 +308,7 @@ impl Directory {
                     self.forget(&spec.name, &reason, effects);
                 }
             }
-            Entry::ForgetActor(name) => {
+            LedgerEntry::ForgetActor(name) => {
                 if let Some(removal) = self.removal_mut(name) {
                     removal.retry_later(now);
                 }

@@ -35,6 +35,8 @@ struct NodeModel {
     /// The actors that the node was told to start. They start when the test calls `start_actors`.
     starting: Vec<(Arc<ActorSpec>, Incarnation)>,
     actors: u64,
+    /// True if the node does not report the end of a stopped actor by itself.
+    is_slow_to_drain: bool,
 }
 
 impl Env {
@@ -79,8 +81,17 @@ impl Env {
                         ToNode::Answer { ask, answer } => drop(self.answers.insert(ask, answer)),
                         ToNode::Confirmed => {}
                         ToNode::Start { spec, incarnation } => node.starting.push((spec, incarnation)),
-                        ToNode::Stop { name, actor, .. } => {
-                            node.held_names.retain(|_, entry| entry.name != name || entry.actor != actor);
+                        ToNode::Stop { name, actor, is_over } => {
+                            let stopped = node
+                                .held_names
+                                .extract_if(.., |_, held| held.name == name && held.actor == actor)
+                                .next();
+                            let spawned = stopped.and_then(|(_, held)| held.spawned);
+                            if let Some((_, incarnation)) = spawned.filter(|_| is_over && !node.is_slow_to_drain) {
+                                let message = FromNode::Ended { name, incarnation, end: End::Stopped };
+                                self.directory.handle(self.now, Event::FromNode { link, message }, &mut self.effects);
+                                self.directory.check();
+                            }
                         }
                     }
                 }
@@ -88,8 +99,8 @@ impl Env {
             for entry in effects.to_log {
                 let event = if self.has_quorum {
                     match entry.clone() {
-                        Entry::Actor(spec) => drop(self.ledger.insert(spec.name.clone(), spec)),
-                        Entry::ForgetActor(name) => drop(self.ledger.remove(&name)),
+                        LedgerEntry::Actor(spec) => drop(self.ledger.insert(spec.name.clone(), spec)),
+                        LedgerEntry::ForgetActor(name) => drop(self.ledger.remove(&name)),
                         other => panic!("{other:?}"),
                     }
                     Event::Logged(entry)
@@ -487,7 +498,7 @@ fn a_stop_waits_for_a_node_that_drains_even_across_a_new_link() {
         let mut env = Env::new(2);
         env.spawn(0, ActorSpec { placement: Placement::Near(node(1)), ..spec("a", Restart::Always) });
         env.start_all_actors();
-        env.directory.set_protocol(node(1), V15);
+        env.nodes.get_mut(&1).unwrap().is_slow_to_drain = true;
         let holder = env.nodes[&1].held_names.clone();
         assert_eq!(env.ask(0, Ask::Stop("a".to_owned())), None);
         let stop = env.request_count;
@@ -508,7 +519,7 @@ fn a_stop_waits_for_a_node_that_drains_even_across_a_new_link() {
 
 #[test]
 fn the_ledger_bounds_the_actors_that_were_given_up_and_prefers_those_with_snapshots() {
-    use crate::protocol::{LedgerEntry, LedgerState, SnapshotFloor};
+    use crate::protocol::{LedgerState, SnapshotFloor};
 
     let mut ledger = LedgerState::default();
     let floor = SnapshotFloor { spec: 0, incarnation: Incarnation::default(), number: 1 };
@@ -676,17 +687,6 @@ fn a_report_without_new_names_does_not_prolong_the_recovery() {
 
     let messages = receive(&mut directory, RECOVERY_US, 0, report(0..1, false));
     assert_eq!(messages, [ToNode::Answer { ask: 0, answer: Answer::Done }]);
-}
-
-#[test]
-fn an_earlier_node_limits_claims_but_stops_no_actor() {
-    let mut directory = linked_directory(&[]);
-    assert_eq!(receive(&mut directory, 0, 0, report(0..NAMES_BEFORE_V15_MAX + 1, true)), [ToNode::Confirmed]);
-
-    let refused = receive(&mut directory, 0, 1, claim_of("one more"));
-    assert!(matches!(&refused[..], [ToNode::Answer { answer: Answer::Problem(why), .. }] if why.contains("upgrade")));
-    directory.set_upgraded(true);
-    assert_eq!(receive(&mut directory, 0, 1, claim_of("one more")), [ToNode::Answer { ask: 0, answer: Answer::Done }]);
 }
 
 #[test]

@@ -14,16 +14,13 @@ pub const ARGS_BYTES_MAX: usize = 1024 * 1024;
 pub const NAME_BYTES_MAX: usize = 256;
 /// The prefix of the problem of a spawned actor that has state, but cannot be started from it. Such a start is retried
 /// without limit, and lookups get [`Answer::GivenUp`] with the problem meanwhile.
-#[doc(hidden)]
 pub const STATE_UNAVAILABLE: &str = "its state cannot be loaded: ";
 /// The outcome of [`FromNode::Started`] for an actor that a leaving node has stopped, so that another can start it. Since
 /// protocol 15.
-#[doc(hidden)]
 pub const HOST_LEFT: &str = "its node is leaving";
 
 /// The description of an actor that the cluster creates and restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ActorSpec {
     /// The actor's name.
     pub name: String,
@@ -41,7 +38,6 @@ pub struct ActorSpec {
 
 /// The nodes that may run a spawned actor. Schedulers and clients run none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Placement {
     /// The node with the fewest spawned actors.
     #[default]
@@ -54,7 +50,6 @@ pub enum Placement {
 
 /// The conditions under which a spawned actor is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Restart {
     /// The actor is never restarted. Its name is free when the actor ends or its node is lost.
     Never,
@@ -79,7 +74,6 @@ impl Default for Restart {
 
 /// The number of one start of a spawned actor. Later starts have greater numbers, across terms as well.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Incarnation {
     /// The term in which the start was ordered.
     pub term: Term,
@@ -89,7 +83,6 @@ pub struct Incarnation {
 
 /// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct NodeInfo {
     /// The node's name.
     pub name: String,
@@ -101,7 +94,6 @@ pub struct NodeInfo {
 
 /// A name that an actor on a node holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct HeldName {
     /// The name.
     pub name: String,
@@ -115,7 +107,6 @@ pub struct HeldName {
 
 /// The actor that holds a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Holder {
     /// The holder's node.
     pub node: NodeId,
@@ -127,7 +118,6 @@ pub struct Holder {
 
 /// The way in which an actor ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum End {
     /// The actor ended by itself.
     Stopped,
@@ -137,7 +127,6 @@ pub enum End {
 
 /// A message from a node or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FromNode {
     /// Introduces the node. This is the first message.
     Introduce(NodeInfo),
@@ -184,7 +173,6 @@ pub enum FromNode {
 
 /// A request to the directory. All requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Ask {
     /// Asks for the holder of a name.
     Find(String),
@@ -207,7 +195,6 @@ pub enum Ask {
 
 /// The answer to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Answer {
     /// The holder of the name, if there is one.
     Held(Option<Holder>),
@@ -228,7 +215,6 @@ pub const LISTED_MAX: usize = 10_000;
 
 /// The status of an actor that holds a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ActorStatus {
     /// The name.
     pub name: String,
@@ -249,7 +235,6 @@ pub struct ActorStatus {
 
 /// The state of an actor that holds a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ActorState {
     /// The actor was registered by its node.
     Registered,
@@ -265,7 +250,6 @@ pub enum ActorState {
 
 /// A message to a node or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ToNode {
     /// The answer to a request.
     Answer {

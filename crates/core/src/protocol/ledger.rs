@@ -1,8 +1,7 @@
 //! The entries and the snapshot that voters store and send to each other.
 //!
-//! A voter's log is not versioned, and may mix entries of several protocols. Both types are therefore encoded as
-//! extensions of those of protocol 10: [`LedgerEntry`] starts with the variants of `Entry`, and [`LedgerState`] with
-//! the fields of `Ledger`.
+//! A voter's log is not versioned, and may mix entries of several protocols. So [`LedgerEntry`] only gains variants at
+//! its end, and [`LedgerState`] only gains fields at its end, which have defaults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -14,28 +13,37 @@ use serde::{Deserialize, Serialize};
 use crate::coordination::Step;
 use crate::directory::{ActorSpec, Incarnation};
 use crate::ids::{JobId, Term};
-use crate::ledger::{Entry, KeptEntry, KeptLabels, Ledger, read_or_default};
+use crate::ledger::{KeptEntry, KeptLabels, Ledger, read_or_default};
 use crate::share::Weight;
 use crate::wire::KeptName;
 
-use super::{Envelope, Input, V11, V15, v10};
+use super::stored_weight::{split_weight, with_weight};
+use super::{Input, V11, V15};
 
 /// The bounds of the actors that are kept after they were given up: their number, and the size of their arguments.
 const GIVEN_UP_MAX: usize = 1_024;
 const GIVEN_UP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// One change of the ledger. The variants up to `Label` are those of [`Entry`].
+/// One change of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Entry")]
-#[allow(missing_docs, reason = "`Entry` describes its variants")]
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum LedgerEntry {
+    /// The cluster was founded. Its terms start after this one.
     Founded(Term),
+    /// Job ids below this one may be in use.
     JobsBelow(JobId),
+    /// Tasks are kept. They replace what was kept under the same name.
     Keep(Arc<KeptEntry>),
+    /// Tasks are no longer kept under this name.
     Forget(KeptName),
+    /// The coordination takes these steps, in this order.
     Coordinate(Arc<Vec<Step>>),
+    /// An actor is spawned. It replaces an actor of the same name.
     Actor(Arc<ActorSpec>),
+    /// The spawned actor of this name is removed.
     ForgetActor(String),
+    /// Persisted tasks have these labels. Without effect if their job is not kept under the name any more.
     Label(Arc<KeptLabels>),
     /// As `Label`, for a job with this weight.
     WeightedLabel(Arc<KeptLabels>, Weight),
@@ -49,11 +57,7 @@ pub enum LedgerEntry {
     SnapshotFloor(String, SnapshotFloor),
     /// As `ForgetActor`, but the actor is kept as a [`GivenUpActor`]. One that a restore has replaced counts as the oldest,
     /// so that repeated restores reach each actor of the name.
-    GiveUpActor {
-        name: String,
-        reason: String,
-        is_replaced: bool,
-    },
+    GiveUpActor { name: String, reason: String, is_replaced: bool },
     /// As `ForgetActor`, and the actors of this name that were given up are forgotten too.
     DiscardActor(String),
 }
@@ -110,7 +114,8 @@ impl LedgerEntry {
         if self.protocol() <= ledger.protocol() {
             return Some(self.clone());
         }
-        self.clone().into_v10().map(LedgerEntry::from)
+        let LedgerEntry::WeightedLabel(labels, weight) = self else { return None };
+        Some(LedgerEntry::Label(with_weight(labels.clone(), *weight)))
     }
 }
 
@@ -141,18 +146,39 @@ impl LedgerState {
         if entry.protocol() > self.protocol() {
             self.protocol = entry.protocol();
         }
-        match &entry {
+        match entry {
+            LedgerEntry::Founded(term) => {
+                self.released.terms_after = term;
+                Arc::make_mut(&mut self.released.coordination).number_from(term.0);
+            }
+            LedgerEntry::JobsBelow(job) => self.released.jobs_below = job,
+            LedgerEntry::Keep(kept) => {
+                self.released.labels.remove(&kept.name);
+                self.released.kept.insert(kept.name.clone(), kept);
+            }
+            LedgerEntry::Forget(name) => {
+                self.released.labels.remove(&name);
+                self.released.kept.remove(&name);
+            }
+            LedgerEntry::Coordinate(steps) => Arc::make_mut(&mut self.released.coordination).apply(&steps),
             LedgerEntry::Actor(spec) => {
                 self.snapshot_floors.remove(&spec.name);
-                let is_revived = |actor: &mut Arc<GivenUpActor>| actor.spec == *spec;
+                let is_revived = |actor: &mut Arc<GivenUpActor>| actor.spec == spec;
                 for revived in self.given_up.extract_if(.., is_revived) {
                     self.snapshot_floors.extend(revived.floor.map(|floor| (spec.name.clone(), floor)));
                 }
+                self.released.actors.insert(spec.name.clone(), spec);
             }
-            LedgerEntry::ForgetActor(name) => drop(self.snapshot_floors.remove(name)),
-            _ => {}
-        }
-        match entry {
+            LedgerEntry::ForgetActor(name) => {
+                self.snapshot_floors.remove(&name);
+                self.released.actors.remove(&name);
+            }
+            LedgerEntry::Label(labels) => {
+                if self.released.kept.get(&labels.name).is_some_and(|kept| kept.job == labels.job) {
+                    self.released.labels.insert(labels.name.clone(), labels);
+                }
+            }
+            LedgerEntry::WeightedLabel(labels, weight) => self.apply(LedgerEntry::Label(with_weight(labels, weight))),
             LedgerEntry::FireAndForget(tasks) => drop(self.fire_and_forget.insert(tasks.job, tasks)),
             LedgerEntry::FireAndForgetFinished(job, completed) => {
                 let Some(tasks) = self.fire_and_forget.get_mut(&job).map(Arc::make_mut) else { return };
@@ -174,7 +200,6 @@ impl LedgerState {
                 self.given_up.retain(|actor| actor.spec.name != name);
                 self.apply(LedgerEntry::ForgetActor(name));
             }
-            other => other.into_v10().into_iter().for_each(|entry: Entry| self.released.apply(entry)),
         }
     }
 
@@ -221,7 +246,8 @@ impl LedgerState {
     /// The inputs that restore the ledger's contents in a new scheduler.
     pub fn restored(&self) -> Vec<Input> {
         let kept = self.released.kept.values().cloned().map(Input::Restored);
-        let labels = self.released.labels.values().cloned().map(v10::restored_labels);
+        let labels = self.released.labels.values().cloned().map(split_weight);
+        let labels = labels.map(|(labels, weight)| Input::RestoredLabels { labels, weight });
         kept.chain(labels).chain(self.fire_and_forget.values().cloned().map(Input::RestoredFireAndForget)).collect()
     }
 }

@@ -13,59 +13,43 @@ use crate::worker::{self, PinChange};
 
 use super::{ClientMessage, ClientReply, KindDifference, LedgerEntry, WorkerMessage, WorkerOrder};
 
-/// An input of the scheduler. [`Event`](crate::scheduler::Event) describes the variants that it has too. Recordings
-/// contain these.
+/// An input of the scheduler. Recordings contain these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "`Event` describes its variants")]
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Input {
+    /// Some time has passed. Sent about every [`TICK_US`](crate::scheduler::TICK_US) microseconds.
     Tick,
-    /// `protocol` is that of the worker's link.
-    WorkerJoined {
-        worker: WorkerId,
-        info: WorkerInfo,
-        protocol: u32,
-    },
-    /// If `blames_tasks` is false, the loss does not count against the worker's tasks.
-    WorkerLost {
-        worker: WorkerId,
-        blames_tasks: bool,
-    },
-    FromWorker {
-        worker: WorkerId,
-        message: WorkerMessage,
-    },
-    ClientJoined {
-        client: ClientId,
-    },
-    ClientLost {
-        client: ClientId,
-    },
-    FromClient {
-        client: ClientId,
-        message: ClientMessage,
-    },
+    /// A worker has registered under a fresh id. `protocol` is that of the worker's link.
+    WorkerJoined { worker: WorkerId, info: WorkerInfo, protocol: u32 },
+    /// A worker is gone: its link closed, or membership declared its node dead. If `blames_tasks` is false, the loss
+    /// does not count against the worker's tasks.
+    WorkerLost { worker: WorkerId, blames_tasks: bool },
+    /// A worker has sent a message.
+    FromWorker { worker: WorkerId, message: WorkerMessage },
+    /// A client has connected under a fresh id.
+    ClientJoined { client: ClientId },
+    /// A client has disconnected, which releases the results of its jobs.
+    ClientLost { client: ClientId },
+    /// A client has sent a message.
+    FromClient { client: ClientId, message: ClientMessage },
+    /// The ledger keeps these outputs. A new scheduler receives this before any other input.
     Restored(Arc<KeptEntry>),
-    /// `weight` is that of the tasks' job, unless it is the default.
-    RestoredLabels {
-        labels: Arc<KeptLabels>,
-        weight: Option<Weight>,
-    },
+    /// The labels of the tasks that the ledger keeps under a name. A new scheduler receives this before
+    /// [`Input::Recovered`]. `weight` is that of the tasks' job, unless it is the default.
+    RestoredLabels { labels: Arc<KeptLabels>, weight: Option<Weight> },
     /// The ledger has these fire-and-forget tasks. A new scheduler receives this before [`Input::Recovered`].
     RestoredFireAndForget(Arc<KeptEntry>),
+    /// The recovery is over: the previous scheduler's workers and clients have had time to reconnect.
     Recovered,
+    /// A quorum has recorded this entry in the ledger.
     Logged(LedgerEntry),
-    /// If the entry `was_proposed`, the quorum may still agree on it.
-    NotLogged {
-        entry: LedgerEntry,
-        problem: String,
-        was_proposed: bool,
-    },
+    /// The ledger has not recorded an entry. If the entry `was_proposed`, the quorum may still agree on it.
+    NotLogged { entry: LedgerEntry, problem: String, was_proposed: bool },
+    /// The following inputs were recorded under this earlier protocol, and must be replayed with its rules. The
+    /// [reader](crate::record::Reader) of a recording emits this first.
     OfProtocol(u32),
     /// Precedes the [`Input::WorkerJoined`] of a worker whose functions differ from the scheduler's. Since protocol 15.
-    WorkerKinds {
-        worker: WorkerId,
-        difference: KindDifference,
-    },
+    WorkerKinds { worker: WorkerId, difference: KindDifference },
 }
 
 /// An item of a recording.
@@ -93,7 +77,7 @@ pub struct Outputs {
 /// An input of the worker.
 #[derive(Debug)]
 pub enum WorkerEvent {
-    /// An event that protocol 10 has too.
+    /// An event of the worker's own node.
     Base(worker::Event),
     /// The scheduler has sent a message.
     FromScheduler(WorkerOrder),
@@ -109,7 +93,7 @@ pub enum WorkerEvent {
 /// An output of the worker.
 #[derive(Debug)]
 pub enum WorkerEffect {
-    /// An effect that protocol 10 has too.
+    /// An action for the worker's node, or one of the base messages to the scheduler.
     Base(worker::Effect),
     /// Sends a message to the scheduler immediately.
     ToScheduler(WorkerMessage),

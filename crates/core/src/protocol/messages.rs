@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId};
 use crate::scaling::Demand;
 use crate::share::{JobShare, Weight};
@@ -16,7 +17,7 @@ use super::{ExchangeEvent, ExchangeStats, SetMember, TaskExplanation, W3cContext
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum ClientMessage {
-    /// A message that protocol 10 has too.
+    /// One of the base messages.
     Base(FromClient),
     /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no
     /// worker has a task or an output. Otherwise a request for all workers is ignored.
@@ -35,23 +36,23 @@ pub enum ClientMessage {
     /// index, and without holders if the client no longer has the value.
     OfferResend { job: JobId },
     /// Runs these tasks to completion, even if they are released or the client disconnects. It has no reply, and is
-    /// sent again after [`FromClient::Resume`]. Not in protocol 10.
+    /// sent again after [`FromClient::Resume`]. Since protocol 11.
     FireAndForget { tasks: Vec<TaskId> },
-    /// Asks for the totals of recent exchanges. Answered by [`ClientReply::Exchanges`], or in protocol 10 by an empty
-    /// [`ToClient::WhoHas`].
+    /// Asks for the totals of recent exchanges. Answered by [`ClientReply::Exchanges`].
     Exchanges { token: u64 },
-    /// A report about the outputs with fingerprints in the client's job. It has no reply. Not in protocol 10.
+    /// A report about the outputs with fingerprints in the client's job. It has no reply. Since protocol 11.
     Versions { job: JobId, report: VersionReport },
-    /// From now on, a running task of this job finishes its call if a failure makes it unneeded, or the release of one
-    /// of `tasks` does. It has no reply, and is sent again after [`FromClient::Resume`]. Since protocol 14.
+    /// From now on, a running task of this job finishes its call when it becomes unneeded. A scheduler of protocol 15
+    /// allows that only after a failure, or the release of one of `tasks`. The message has no reply, and is sent again
+    /// after [`FromClient::Resume`]. Since protocol 14.
     LetCallsFinish { job: JobId, tasks: Vec<TaskId> },
     /// Cancels the job's tasks that are finishing their calls. It has no reply. Since protocol 14.
     StopCalls { job: JobId },
     /// Asks which workers were told to finish a call of the job since the last such request. Answered by
     /// [`ClientReply::FinishingWorkers`]. Since protocol 14.
     FinishingWorkers { token: u64, job: JobId },
-    /// These tasks call a known writer. If one is cancelled or released during that call, it finishes it. The message
-    /// has no reply, and is sent again after [`FromClient::Resume`]. Since protocol 15.
+    /// These tasks call a known writer, whose call a scheduler of protocol 15 lets finish after any release. Later ones
+    /// ignore the message. It has no reply, and is sent again after [`FromClient::Resume`]. Since protocol 15.
     LetWritesFinish { job: JobId, tasks: Vec<TaskId> },
     /// The client may submit these functions, although the scheduler has not listed them: its own node or an earlier
     /// worker has them. Their tasks wait for such a worker. It has no reply. Since protocol 15.
@@ -65,19 +66,19 @@ pub enum ClientMessage {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum ClientReply {
-    /// A message that protocol 10 has too.
+    /// One of the base messages.
     Base(ToClient),
     /// The answer to [`ClientMessage::Shares`], ordered by job.
     Shares { token: u64, shares: Vec<JobShare> },
     /// The answer to [`ClientMessage::Demand`].
     Demand { token: u64, demand: Box<Demand> },
-    /// Something that the client's user should know. Protocol 10 lacks it.
+    /// Something that the client's user should know. Since protocol 11.
     Warning { text: String },
     /// The answer to [`FromClient::Explain`].
     Explained { token: u64, explanation: TaskExplanation },
     /// The answer to [`ClientMessage::Exchanges`].
     Exchanges { token: u64, exchanges: Vec<ExchangeStats> },
-    /// News about an output with a fingerprint. Not in protocol 10.
+    /// News about an output with a fingerprint. Since protocol 11.
     Version(VersionUpdate),
     /// The answer to [`ClientMessage::FinishingWorkers`].
     FinishingWorkers { token: u64, nodes: Vec<NodeId> },
@@ -89,7 +90,7 @@ pub enum ClientReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum WorkerMessage {
-    /// A message that protocol 10 has too.
+    /// One of the base messages.
     Base(FromWorker),
     /// An output is pinned to state on this worker. Sent before the task's completion, and again before each inventory.
     /// With `None` the state is lost, and the worker drops the output.
@@ -97,10 +98,10 @@ pub enum WorkerMessage {
     /// The process that ran a task of the function `name` has ended, while the worker on `node` continues. The
     /// scheduler counts it like a lost worker, and runs the task again.
     ProcessEnded { task: TaskId, attempt: Attempt, name: String, node: Option<NodeId>, message: String },
-    /// Bytes of exchanges, for display. Those of a shuffle read are sent before its completion. Not in protocol 10.
+    /// Bytes of exchanges, for display. Those of a shuffle read are sent before its completion. Since protocol 11.
     ExchangeEvents(Vec<ExchangeEvent>),
     /// An execution has produced an output with this fingerprint. Sent before the task's completion, and again before
-    /// each inventory. Not in protocol 10.
+    /// each inventory. Since protocol 11.
     Fingerprint(OutputFingerprint),
     /// The failure of a fused task, which follows, was in the step with this number. Since protocol 12.
     FailedStep { task: TaskId, attempt: Attempt, step: u32 },
@@ -110,7 +111,7 @@ pub enum WorkerMessage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum WorkerOrder {
-    /// A message that protocol 10 has too.
+    /// One of the base messages.
     Base(ToWorker),
     /// The members of an [input set](super::INPUT_SET), in order. Sent before the first assignment that names the set.
     DescribeSet { set: TaskId, members: Arc<Vec<SetMember>> },
@@ -118,14 +119,14 @@ pub enum WorkerOrder {
     UpdateSet { set: TaskId, members: Vec<SetMember> },
     /// No further assignment names this set, unless it is described again.
     ForgetSet { set: TaskId },
-    /// The worker handles no later order until it has dropped these attempts, with their outputs and parts. Not in
-    /// protocol 10.
+    /// The worker handles no later order until it has dropped these attempts, with their outputs and parts. Since
+    /// protocol 11.
     Discard { outputs: Vec<(TaskId, StaleAttempts)> },
     /// The [`ToWorker::Cancel`] that follows lets this attempt finish its current call. Since protocol 14.
     LetCallFinish { task: TaskId, attempt: Attempt },
     /// Cancels the job's tasks that are finishing their calls. Since protocol 14.
     StopCalls { job: JobId },
-    /// As [`WorkerOrder::LetCallFinish`], but only for the call of a known writer. Since protocol 15.
+    /// As [`WorkerOrder::LetCallFinish`], but only for the call of a known writer. Only protocol 15 sends it.
     LetWriteFinish { task: TaskId, attempt: Attempt },
     /// Something for the worker's log. Since protocol 15.
     Warning { text: String },
@@ -142,24 +143,16 @@ pub enum AllowedCall {
     Write,
 }
 
-impl ClientMessage {
-    /// This message, or what a scheduler of an earlier protocol gets in its place.
-    #[must_use]
-    pub fn for_protocol(self, protocol: u32) -> Option<ClientMessage> {
-        match self {
-            ClientMessage::LetWritesFinish { .. }
-            | ClientMessage::DeclareFunctions { .. }
-            | ClientMessage::Trace { .. }
-                if protocol < super::V15 =>
-            {
-                None
+impl WorkerMessage {
+    /// The message for a failure. Tasks report theirs by a [`FailureCause`], which has no variant for the end
+    /// of a process.
+    pub(crate) fn failed(task: TaskId, attempt: Attempt, failure: TaskFailure) -> WorkerMessage {
+        let has_ended = failure.cause.is_process_ended();
+        match failure {
+            TaskFailure { name, node, cause: FailureCause::Raised { message, .. }, .. } if has_ended => {
+                WorkerMessage::ProcessEnded { task, attempt, name, node, message }
             }
-            message if protocol >= super::V14 => Some(message),
-            ClientMessage::LetCallsFinish { .. } | ClientMessage::StopCalls { .. } => None,
-            ClientMessage::FinishingWorkers { token, .. } => {
-                Some(FromClient::WhoHas { token, tasks: Vec::new() }.into())
-            }
-            message => Some(message),
+            failure => FromWorker::Failed { task, attempt, failure }.into(),
         }
     }
 }

@@ -1,28 +1,17 @@
-//! The current protocol: envelopes for the messages, ledger entries, and state machine inputs and outputs.
-//! "Released" types are those of the previous release's public API, which uses protocol 10.
+//! The envelopes of messages, the ledger's entries, and the inputs and outputs of the state machines.
 //!
-//! Programs may match the enums of [`wire`](crate::wire), [`ledger`](crate::ledger) and the machines exhaustively, so
-//! these cannot grow. The types here wrap them, and `starling` does not export this module: a new message is a new
-//! variant at the end of its envelope. They are exhaustive on purpose, so that the compiler finds every place that has
-//! to handle it.
-//!
-//! | between | envelope | released form |
+//! | between | envelope | its variant `Base` holds |
 //! |---|---|---|
 //! | client and scheduler | [`ClientMessage`], [`ClientReply`] | `FromClient`, `ToClient` |
 //! | worker and scheduler | [`WorkerMessage`], [`WorkerOrder`] | `FromWorker`, `ToWorker` |
-//! | voters | [`LedgerEntry`], [`LedgerState`] | `Entry`, `Ledger` |
-//! | the scheduler and its actor | [`Input`], [`Outputs`] | `scheduler::Event`, `scheduler::Effects` |
+//! | voters | [`LedgerEntry`], [`LedgerState`] | |
+//! | the scheduler and its actor | [`Input`], [`Outputs`] | |
 //! | the worker and its actor | [`WorkerEvent`], [`WorkerEffect`] | `worker::Event`, `worker::Effect` |
 //!
-//! The released forms are those of protocol 10. The private module `v10` converts them, by [`Envelope`], where a link
-//! or a file is read or written and in the machines' `handle` methods. Nothing else knows how protocol 10 encodes a
-//! message.
-//!
-//! One such encoding is also in the current protocol: [`FailureCause::process_ended`](crate::failure::FailureCause).
-//! The released `TaskFailure` is the error of tasks, futures, explanations and task streams, so it has no envelope.
-
-// `starling` does not export this module, and a new message should break every match that lacks it.
-#![allow(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+//! Only the wire and stored data constrain these types and those of [`wire`](crate::wire). Postcard writes the position
+//! of a variant, so a variant is never removed or moved, and `Base` is never flattened. A new message is a new variant
+//! at the end of its enum, and is sent only to a peer whose protocol has it. The enums are exhaustive, so that the
+//! compiler finds every place that has to handle a new variant.
 
 mod entities;
 mod exchanges;
@@ -33,10 +22,10 @@ mod input_sets;
 mod ledger;
 mod machines;
 mod messages;
+pub(crate) mod stored_weight;
 #[cfg(test)]
 mod tests;
 mod trace;
-mod v10;
 
 pub use self::entities::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview};
 pub use self::exchanges::{ExchangeEvent, ExchangeStats};
@@ -52,32 +41,10 @@ pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects,
 pub use self::messages::{AllowedCall, ClientMessage, ClientReply, WorkerMessage, WorkerOrder};
 pub use self::trace::W3cContext;
 
-/// The first protocol whose links carry envelopes.
+/// The first protocol whose links carry envelopes. Recordings and voters' files of earlier protocols are still read.
 pub const V11: u32 = 11;
-/// The first protocol with posts between entities, the handover of votes, and limits for each step of a task.
-pub const V12: u32 = 12;
-/// The protocol of release 0.3. Links do not drop its messages for an older peer, so a sender checks the peer first.
-pub const V13: u32 = 13;
-/// The first protocol in which unneeded tasks finish their calls. A sender checks the peer first, as for [`V13`].
+/// The first protocol in which unneeded tasks finish their calls.
 pub const V14: u32 = 14;
 /// The first protocol in which writers finish after a cancellation, Python's slots drop surplus requests for each
-/// other, and workers may have different tasks. A sender checks the peer first, as for [`V13`].
+/// other, and workers may have different tasks.
 pub const V15: u32 = 15;
-
-/// A type of the current protocol that extends a released one.
-pub trait Envelope: Sized {
-    /// The type of protocol 10.
-    type V10;
-
-    /// Converts a value of protocol 10.
-    fn from_v10(value: Self::V10) -> Self;
-
-    /// The same in protocol 10, or `None` if that cannot express it. A link to a peer of protocol 10 drops such a
-    /// message, so a sender that depends on it checks the peer's protocol first.
-    fn into_v10(self) -> Option<Self::V10>;
-
-    /// False for a message that protocol 11 lacks. A link to a peer of that protocol drops it.
-    fn is_in_v11(&self) -> bool {
-        true
-    }
-}

@@ -16,6 +16,7 @@
 //!
 //! Nothing here touches a file: [`Encoder`] produces bytes, and [`Reader`] takes them from any `Read`.
 
+mod protocol_10;
 pub mod replay;
 
 #[cfg(test)]
@@ -31,10 +32,12 @@ use smallvec::SmallVec;
 
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, Term, Time, WorkerId};
-use crate::protocol::{ClientMessage, Envelope, Input, InputItem, WorkerMessage};
-use crate::scheduler::{Config, Event, Scheduler};
+use crate::protocol::{ClientMessage, Input, InputItem, WorkerMessage};
+use crate::scheduler::{Config, Scheduler};
 use crate::spec::{TaskOptions, TaskSpec};
 use crate::wire::{FromClient, FromWorker, INLINE_RESULT_BYTES_MAX, KindInfo, PROTOCOL_VERSION};
+
+pub use self::protocol_10::Entry as Protocol10Entry;
 
 /// The first bytes of every record.
 pub const MAGIC: [u8; 8] = *b"STARLREC";
@@ -44,7 +47,7 @@ pub const MAGIC: [u8; 8] = *b"STARLREC";
 pub const FORMAT_VERSION: u32 = 3;
 
 /// The protocols of earlier releases. Their records can be read, since later protocols have only added messages.
-const RELEASED_PROTOCOLS: [u32; 7] = [6, 7, 10, 11, 12, 13, 14];
+const RELEASED_PROTOCOLS: [u32; 8] = [6, 7, 10, 11, 12, 13, 14, 15];
 
 /// The size at which a block is closed, in bytes. A scheduler that is killed while it writes loses at most the open
 /// block.
@@ -62,7 +65,6 @@ const ENDING_BYTES_MAX: u64 = 64;
 
 /// The scheduler's initial state, which the record starts with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Header {
     /// The scheduler's configuration.
     pub config: Config,
@@ -86,7 +88,6 @@ impl Header {
 
 /// The reason why a record ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Ending {
     /// The scheduler was stopped.
     Stopped,
@@ -109,25 +110,8 @@ impl fmt::Display for Ending {
     }
 }
 
-/// An event or the end, read from a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
-pub enum Item {
-    /// The scheduler received this event at this time.
-    Event(Time, Event),
-    /// The record ended at this time.
-    Ended(Time, Ending),
-}
-
-/// An item as it was decoded, before conversion to the protocol that the caller wants.
-enum DecodedItem {
-    V10(Item),
-    Input(Time, Input),
-}
-
 /// The reason why a record cannot be read further. Items that were read before the error are valid.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ReadError {
     /// The source of the bytes failed.
     #[error("the record cannot be read: {0}")]
@@ -212,40 +196,17 @@ impl Encoder {
 
     /// Appends an event. If the event does not fit, this appends and returns the reason why the record ends. Nothing is
     /// appended after an end.
-    pub fn record(&mut self, now: Time, event: &Event) -> Option<Ending> {
-        self.append_entry(now, |encoder| {
-            let compact_entry = match event {
-                Event::FromClient { client, message } => encoder.client_entry(*client, message),
-                Event::FromWorker { worker, message } => encoder.worker_entry(*worker, message),
-                _ => None,
-            };
-            compact_entry.unwrap_or(RecordEntry::Other(Cow::Borrowed(event)))
-        })
-    }
-
-    /// As [`Encoder::record`], in the current protocol.
-    #[doc(hidden)]
     pub fn record_input(&mut self, now: Time, input: &Input) -> Option<Ending> {
-        self.append_entry(now, |encoder| {
-            let compact_entry = match input {
-                Input::FromClient { client, message: ClientMessage::Base(message) } => {
-                    encoder.client_entry(*client, message)
-                }
-                Input::FromWorker { worker, message: WorkerMessage::Base(message) } => {
-                    encoder.worker_entry(*worker, message)
-                }
-                _ => None,
-            };
-            compact_entry.unwrap_or(RecordEntry::Input(Cow::Borrowed(input)))
-        })
-    }
-
-    fn append_entry<'a>(&mut self, now: Time, entry: impl FnOnce(&Encoder) -> RecordEntry<'a>) -> Option<Ending> {
         if self.has_ended {
             return None;
         }
         let len_before = self.bytes.len();
-        let entry = entry(self);
+        let compact_entry = match input {
+            Input::FromClient { client, message: ClientMessage::Base(message) } => self.client_entry(*client, message),
+            Input::FromWorker { worker, message: WorkerMessage::Base(message) } => self.worker_entry(*worker, message),
+            _ => None,
+        };
+        let entry = compact_entry.unwrap_or(RecordEntry::Input(Cow::Borrowed(input)));
         append(&mut self.bytes, &(now.0.wrapping_sub(self.previous.0), entry));
         let ending = if self.bytes.len() - len_before > BLOCK_BYTES_MAX - BLOCK_BYTES {
             Ending::TooLarge
@@ -395,8 +356,9 @@ fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
 #[derive(Debug, Serialize, Deserialize)]
 enum RecordEntry<'a> {
     Ended(Ending),
-    /// A released event that has no short form.
-    Other(Cow<'a, Event>),
+    /// An event that has no short form, up to protocol 10. It is only read.
+    #[serde(skip_serializing)]
+    Other(protocol_10::Event),
     Submit {
         client: ClientId,
         /// The number of the job, counted from the scheduler's first job, as in all entries.
@@ -491,9 +453,7 @@ impl TaskIdCoder {
     }
 }
 
-/// Reads a record: first the header, then the items. The iterator ends after an error or the record's end.
-///
-/// It leaves out events that [`Event`] cannot express, such as those of fire-and-forget tasks. `node replay` reads all.
+/// Reads a record: first the header, then the items.
 #[derive(Debug)]
 pub struct Reader<R> {
     bytes: R,
@@ -560,28 +520,19 @@ impl<R: Read> Reader<R> {
         &self.header
     }
 
-    /// As the iterator, in the current protocol.
-    #[doc(hidden)]
+    /// Reads the next item. Returns `None` after an error or the record's end.
     pub fn next_input(&mut self) -> Option<Result<InputItem, ReadError>> {
-        Some(self.next_decoded()?.map(|item| match item {
-            DecodedItem::V10(Item::Event(now, event)) => InputItem::Input(now, Input::from_v10(event)),
-            DecodedItem::V10(Item::Ended(now, ending)) => InputItem::Ended(now, ending),
-            DecodedItem::Input(now, input) => InputItem::Input(now, input),
-        }))
-    }
-
-    fn next_decoded(&mut self) -> Option<Result<DecodedItem, ReadError>> {
         if self.is_finished {
             return None;
         }
         let item = self.read().transpose();
-        self.is_finished = !matches!(item, Some(Ok(DecodedItem::V10(Item::Event(..)) | DecodedItem::Input(..))));
+        self.is_finished = !matches!(item, Some(Ok(InputItem::Input(..))));
         item
     }
 
-    fn read(&mut self) -> Result<Option<DecodedItem>, ReadError> {
+    fn read(&mut self) -> Result<Option<InputItem>, ReadError> {
         if let Some(version) = self.earlier_protocol.take() {
-            return Ok(Some(DecodedItem::V10(Item::Event(Time(0), Event::OfProtocol(version)))));
+            return Ok(Some(InputItem::Input(Time(0), Input::OfProtocol(version))));
         }
         if self.at == self.block.len() {
             match read_block(&mut self.bytes, &mut self.block, self.next_offset)? {
@@ -602,32 +553,33 @@ impl<R: Read> Reader<R> {
     }
 
     /// Converts an entry back to its item.
-    fn item(&self, now: Time, entry: RecordEntry<'_>) -> Result<DecodedItem, ReadError> {
+    fn item(&self, now: Time, entry: RecordEntry<'_>) -> Result<InputItem, ReadError> {
         let first_job = self.header.first_job;
         let job_at = |job: u32| JobId(first_job.0.wrapping_add(job));
-        let event = match entry {
-            RecordEntry::Ended(ending) => return Ok(DecodedItem::V10(Item::Ended(now, ending))),
-            RecordEntry::Input(input) => return Ok(DecodedItem::Input(now, input.into_owned())),
-            RecordEntry::Other(event) => event.into_owned(),
+        let input = match entry {
+            RecordEntry::Ended(ending) => return Ok(InputItem::Ended(now, ending)),
+            RecordEntry::Input(input) => input.into_owned(),
+            RecordEntry::Other(event) => protocol_10::decode_event(event),
             RecordEntry::Submit { client, job, token, kinds, tasks } => {
                 let job = job_at(job);
                 let mut ids = TaskIdCoder { first_job, next: TaskId::new(job, 0) };
                 let tasks = tasks.into_iter().map(|spec| self.spec(&mut ids, spec)).collect::<Result<_, _>>()?;
                 let message = FromClient::Submit { job, token, kinds: kinds.into_owned(), tasks };
-                Event::FromClient { client, message }
+                Input::FromClient { client, message: message.into() }
             }
             RecordEntry::Release { client, tasks } => {
                 let mut ids = TaskIdCoder { first_job, next: TaskId::new(first_job, 0) };
                 let tasks = tasks.iter().map(|id| ids.decode(id)).collect();
-                Event::FromClient { client, message: FromClient::Release { tasks } }
+                Input::FromClient { client, message: FromClient::Release { tasks }.into() }
             }
             RecordEntry::Finished { worker, job, index, attempt, nbytes, run_us, has_inline } => {
                 let task = TaskId::new(job_at(job), index);
                 let inline = has_inline.then(Bytes::new);
-                Event::FromWorker { worker, message: FromWorker::Finished { task, attempt, nbytes, run_us, inline } }
+                let message = FromWorker::Finished { task, attempt, nbytes, run_us, inline };
+                Input::FromWorker { worker, message: message.into() }
             }
         };
-        Ok(DecodedItem::V10(Item::Event(now, event)))
+        Ok(InputItem::Input(now, input))
     }
 
     fn spec(&self, ids: &mut TaskIdCoder, spec: RecordedTask) -> Result<TaskSpec, ReadError> {
@@ -650,24 +602,6 @@ impl<R: Read> Reader<R> {
 
     fn corruption_error(&self, what: &'static str) -> ReadError {
         ReadError::Damaged { at: self.block_offset, what }
-    }
-}
-
-impl<R: Read> Iterator for Reader<R> {
-    type Item = Result<Item, ReadError>;
-
-    fn next(&mut self) -> Option<Result<Item, ReadError>> {
-        loop {
-            match self.next_decoded()? {
-                Ok(DecodedItem::V10(item)) => return Some(Ok(item)),
-                Ok(DecodedItem::Input(now, input)) => {
-                    if let Some(event) = input.into_v10() {
-                        return Some(Ok(Item::Event(now, event)));
-                    }
-                }
-                Err(error) => return Some(Err(error)),
-            }
-        }
     }
 }
 

@@ -5,8 +5,8 @@ use std::fmt;
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Time, WorkerId};
-use crate::protocol::{ClientMessage, Envelope, Input, Outputs, WorkerMessage};
-use crate::scheduler::{Effects, Event, Scheduler, TaskState};
+use crate::protocol::{ClientMessage, ClientReply, Input, Outputs, WorkerMessage, WorkerOrder};
+use crate::scheduler::{Scheduler, TaskState};
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker, Inventory, ToClient, ToWorker};
 
@@ -19,16 +19,14 @@ const FAILURES_MAX: usize = 1000;
 #[derive(Debug)]
 pub struct Replay {
     scheduler: Scheduler,
-    /// Empty between events.
+    /// The outputs of the last event.
     outputs: Outputs,
-    effects: Effects,
     summary: Summary,
     watched: Option<WatchedTask>,
 }
 
 /// Aggregate statistics of the events replayed so far.
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Summary {
     /// The number of events, ticks included.
     pub events: u64,
@@ -55,7 +53,6 @@ pub struct Summary {
 
 /// A worker in a [`Summary`].
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerSummary {
     /// The worker's name.
     pub name: String,
@@ -75,7 +72,6 @@ pub struct WorkerSummary {
 
 /// A job in a [`Summary`].
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct JobSummary {
     /// The job's name.
     pub name: String,
@@ -87,7 +83,6 @@ pub struct JobSummary {
 
 /// One event in the story of the watched task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Moment {
     /// The time of the event since the scheduler's start.
     pub at: Time,
@@ -119,7 +114,6 @@ impl Replay {
         Replay {
             scheduler: header.scheduler(),
             outputs: Outputs::default(),
-            effects: Effects::default(),
             summary: Summary::default(),
             watched: None,
         }
@@ -135,9 +129,9 @@ impl Replay {
         &self.scheduler
     }
 
-    /// The scheduler's effects of the last event.
-    pub fn effects(&self) -> &Effects {
-        &self.effects
+    /// The scheduler's outputs of the last event.
+    pub fn outputs(&self) -> &Outputs {
+        &self.outputs
     }
 
     /// The statistics of the events so far.
@@ -158,12 +152,6 @@ impl Replay {
     }
 
     /// Gives the scheduler its next event. Returns a description if the event concerns the watched task.
-    pub fn step(&mut self, now: Time, event: Event) -> Option<Moment> {
-        self.step_input(now, Input::from_v10(event))
-    }
-
-    /// As [`Replay::step`], in the current protocol.
-    #[doc(hidden)]
     pub fn step_input(&mut self, now: Time, event: Input) -> Option<Moment> {
         let position = self.watched.as_ref().map(|watched| self.position(watched.task));
         let cause = self.watched.as_ref().map(|watched| (event.mentions(watched.task), self.describe(&event)));
@@ -174,10 +162,8 @@ impl Replay {
             // The client's jobs are closed with it.
             self.count_submitted();
         }
-        self.effects.to_workers.clear();
-        self.effects.to_clients.clear();
+        self.outputs = Outputs::default();
         self.scheduler.apply(now, event, &mut self.outputs);
-        self.outputs.drain_into_v10(&mut self.effects);
         self.count_effects(opened);
         let (before, (is_mentioned, cause)) = (position?, cause?);
         self.moment(now, before, is_mentioned, cause)
@@ -267,12 +253,13 @@ impl Replay {
 
     fn count_effects(&mut self, mut opened: Option<(ClientId, String)>) {
         let summary = &mut self.summary;
-        for (_, message) in &self.effects.to_workers {
-            if matches!(message, ToWorker::Compute(_)) {
+        for (_, message) in &self.outputs.to_workers {
+            if matches!(message, WorkerOrder::Base(ToWorker::Compute(_))) {
                 summary.attempts.0 += 1;
             }
         }
-        for (client, message) in &self.effects.to_clients {
+        for (client, message) in &self.outputs.to_clients {
+            let ClientReply::Base(message) = message else { continue };
             match message {
                 ToClient::JobOpened { job, .. } => {
                     if let Some((_, name)) = opened.take() {
@@ -307,7 +294,8 @@ impl Replay {
 
     /// The messages about a task among the last effects, in words.
     fn describe_effects(&self, task: TaskId) -> Vec<String> {
-        let to_workers = self.effects.to_workers.iter().filter_map(|(worker, message)| {
+        let to_workers = self.outputs.to_workers.iter().filter_map(|(worker, message)| {
+            let WorkerOrder::Base(message) = message else { return None };
             let name = || self.worker_name(*worker);
             Some(match message {
                 ToWorker::Compute(assignment) if assignment.task == task => {
@@ -326,7 +314,8 @@ impl Replay {
                 _ => return None,
             })
         });
-        let to_clients = self.effects.to_clients.iter().filter_map(|(client, message)| {
+        let to_clients = self.outputs.to_clients.iter().filter_map(|(client, message)| {
+            let ClientReply::Base(message) = message else { return None };
             let client = client.0;
             Some(match message {
                 ToClient::Finished { task: id, .. } if *id == task => {

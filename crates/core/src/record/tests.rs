@@ -9,7 +9,8 @@ use super::replay::Replay;
 use super::*;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::label::Label;
-use crate::scheduler::{Effects, TaskState};
+use crate::protocol::{ClientReply, Outputs, WorkerOrder};
+use crate::scheduler::TaskState;
 use crate::spec::PartOf;
 use crate::wire::{ResultAt, ToClient, ToWorker, WorkerInfo, WorkerStatus};
 
@@ -35,8 +36,8 @@ fn data(length: usize) -> Bytes {
 struct History {
     scheduler: Scheduler,
     now: Time,
-    events: Vec<(Time, Event)>,
-    effects: Vec<Effects>,
+    events: Vec<(Time, Input)>,
+    effects: Vec<Outputs>,
     /// The assignments that have not ended.
     in_flight: Vec<(WorkerId, TaskId, Attempt)>,
     submitted: u32,
@@ -56,18 +57,18 @@ impl History {
             in_flight: Vec::new(),
             submitted: 0,
         };
-        history.event(Event::ClientJoined { client: ClientId(0) });
+        history.event(Input::ClientJoined { client: ClientId(0) });
         history.client(FromClient::OpenJob { name: "job".into(), token: 0 });
         history.join(0);
         history
     }
 
-    fn event(&mut self, event: Event) {
-        let mut effects = Effects::default();
+    fn event(&mut self, event: Input) {
+        let mut effects = Outputs::default();
         self.events.push((self.now, event.clone()));
-        self.scheduler.handle(self.now, event, &mut effects);
+        self.scheduler.apply(self.now, event, &mut effects);
         for (worker, message) in &effects.to_workers {
-            if let ToWorker::Compute(assignment) = message {
+            if let WorkerOrder::Base(ToWorker::Compute(assignment)) = message {
                 self.in_flight.push((*worker, assignment.task, assignment.attempt));
             }
         }
@@ -75,12 +76,12 @@ impl History {
     }
 
     fn client(&mut self, message: FromClient) {
-        self.event(Event::FromClient { client: ClientId(0), message });
+        self.event(Input::FromClient { client: ClientId(0), message: message.into() });
     }
 
     fn join(&mut self, worker: u32) {
         let info = WorkerInfo { name: format!("w{worker}"), nthreads: 2, ..WorkerInfo::default() };
-        self.event(Event::WorkerJoined { worker: WorkerId(worker), info });
+        self.event(Input::WorkerJoined { worker: WorkerId(worker), info, protocol: PROTOCOL_VERSION });
     }
 
     fn submit(&mut self, count: u32, choice: u8) {
@@ -112,14 +113,14 @@ impl History {
         };
         let (nbytes, run_us) = (u64::from(choice) * 100, u64::from(choice) * 1000);
         let message = FromWorker::Finished { task, attempt, nbytes, run_us, inline };
-        self.event(Event::FromWorker { worker, message });
+        self.event(Input::FromWorker { worker, message: message.into() });
     }
 
     fn fail(&mut self, choice: u8) {
         let Some((worker, task, attempt)) = self.pick(choice) else { return };
         let cause = FailureCause::Error { message: "it broke".into(), sources: vec![] };
         let failure = TaskFailure { task, name: "work".into(), node: None, cause };
-        self.event(Event::FromWorker { worker, message: FromWorker::Failed { task, attempt, failure } });
+        self.event(Input::FromWorker { worker, message: FromWorker::Failed { task, attempt, failure }.into() });
     }
 
     fn pick(&mut self, choice: u8) -> Option<(WorkerId, TaskId, Attempt)> {
@@ -136,12 +137,12 @@ impl History {
             2..=5 => self.finish(choice),
             6 => self.fail(choice),
             7 => self.client(FromClient::Release { tasks: vec![chosen_task, task(chosen_task.index + 1), task(1)] }),
-            8 => self.event(Event::WorkerLost { worker: WorkerId(u32::from(choice % 3)) }),
+            8 => self.event(Input::WorkerLost { worker: WorkerId(u32::from(choice % 3)), blames_tasks: true }),
             9 => self.join(u32::from(choice % 3)),
             10 => self.send_worker_message(chosen_task, choice),
             11 => self.send_client_message(chosen_task, choice),
-            _ if choice % 3 == 0 => self.event(Event::ClientLost { client }),
-            _ => self.event(Event::Tick),
+            _ if choice % 3 == 0 => self.event(Input::ClientLost { client }),
+            _ => self.event(Input::Tick),
         }
     }
 }
@@ -163,7 +164,7 @@ impl History {
             8 => FromWorker::Stopping { slots: u32::from(choice % 2) },
             _ => FromWorker::Leaving,
         };
-        self.event(Event::FromWorker { worker, message });
+        self.event(Input::FromWorker { worker, message: message.into() });
     }
 
     fn send_client_message(&mut self, task: TaskId, choice: u8) {
@@ -195,12 +196,12 @@ fn history() -> impl Strategy<Value = History> {
 }
 
 /// Encodes the events, with a block for every `events_per_block` of them.
-fn encode_events(events: &[(Time, Event)], events_per_block: usize) -> Vec<u8> {
+fn encode_events(events: &[(Time, Input)], events_per_block: usize) -> Vec<u8> {
     let mut encoder = Encoder::new(&header(), u64::MAX);
     let (mut recording, mut block) = (Vec::new(), Vec::new());
     for events in events.chunks(events_per_block) {
         for (now, event) in events {
-            assert_eq!(encoder.record(*now, event), None);
+            assert_eq!(encoder.record_input(*now, event), None);
         }
         encoder.take(&mut block);
         recording.append(&mut block);
@@ -212,13 +213,13 @@ fn encode_events(events: &[(Time, Event)], events_per_block: usize) -> Vec<u8> {
 }
 
 /// All items that can be read, and the error that ended the reading, if there was one.
-fn read(recording: &[u8]) -> (Vec<Item>, Option<ReadError>) {
-    let reader = match Reader::open(recording) {
+fn read(recording: &[u8]) -> (Vec<InputItem>, Option<ReadError>) {
+    let mut reader = match Reader::open(recording) {
         Ok(reader) => reader,
         Err(error) => return (Vec::new(), Some(error)),
     };
     let mut items = Vec::new();
-    for item in reader {
+    while let Some(item) = reader.next_input() {
         match item {
             Ok(item) => items.push(item),
             Err(error) => return (items, Some(error)),
@@ -228,13 +229,13 @@ fn read(recording: &[u8]) -> (Vec<Item>, Option<ReadError>) {
 }
 
 /// The event without the bytes that a record leaves out.
-fn strip_payloads(event: &Event) -> Event {
+fn strip_payloads(event: &Input) -> Input {
     let mut event = event.clone();
     match &mut event {
-        Event::FromClient { message: FromClient::Submit { tasks, .. }, .. } => {
+        Input::FromClient { message: ClientMessage::Base(FromClient::Submit { tasks, .. }), .. } => {
             tasks.iter_mut().for_each(|spec| spec.payload.clear());
         }
-        Event::FromWorker { message: FromWorker::Finished { inline, .. }, .. } => {
+        Input::FromWorker { message: WorkerMessage::Base(FromWorker::Finished { inline, .. }), .. } => {
             *inline = inline.take().filter(|bytes| bytes.len() <= INLINE_RESULT_BYTES_MAX).map(|_| Bytes::new());
         }
         _ => {}
@@ -243,14 +244,14 @@ fn strip_payloads(event: &Event) -> Event {
 }
 
 /// The effects without the bytes that the scheduler only passes on.
-fn without_data(mut effects: Effects) -> Effects {
+fn without_data(mut effects: Outputs) -> Outputs {
     for (_, message) in &mut effects.to_workers {
-        if let ToWorker::Compute(assignment) = message {
+        if let WorkerOrder::Base(ToWorker::Compute(assignment)) = message {
             assignment.payload.clear();
         }
     }
     for (_, message) in &mut effects.to_clients {
-        if let ToClient::Finished { result: ResultAt::Inline(bytes), .. } = message {
+        if let ClientReply::Base(ToClient::Finished { result: ResultAt::Inline(bytes), .. }) = message {
             bytes.clear();
         }
     }
@@ -273,15 +274,15 @@ proptest! {
         prop_assert!(!contains_bytes(&recording, DATA));
         let (mut items, error) = read(&recording);
         prop_assert!(error.is_none(), "{error:?}");
-        prop_assert_eq!(items.pop(), Some(Item::Ended(Time(u64::MAX), Ending::Stopped)));
+        prop_assert_eq!(items.pop(), Some(InputItem::Ended(Time(u64::MAX), Ending::Stopped)));
         prop_assert_eq!(items.len(), history.events.len());
 
         let mut replay = Replay::new(Reader::open(recording.as_slice()).unwrap().header());
         for ((item, (now, event)), effects) in items.into_iter().zip(history.events).zip(history.effects) {
-            prop_assert_eq!(&item, &Item::Event(now, strip_payloads(&event)));
-            let Item::Event(now, event) = item else { unreachable!() };
-            replay.step(now, event);
-            prop_assert_eq!(without_data(replay.effects().clone()), without_data(effects));
+            prop_assert_eq!(&item, &InputItem::Input(now, strip_payloads(&event)));
+            let InputItem::Input(now, event) = item else { unreachable!() };
+            replay.step_input(now, event);
+            prop_assert_eq!(without_data(replay.outputs().clone()), without_data(effects));
         }
         prop_assert_eq!(replay.scheduler().counts(), history.scheduler.counts());
         prop_assert_eq!(replay.scheduler().workers(), history.scheduler.workers());
@@ -346,9 +347,9 @@ proptest! {
         recording.extend_from_slice(&block(&bytes));
         if let Ok(reader) = Reader::open(recording.as_slice()) {
             let mut replay = Replay::new(reader.header());
-            for item in reader.flatten() {
-                if let Item::Event(now, event) = item {
-                    replay.step(now, event);
+            for item in read(&recording).0 {
+                if let InputItem::Input(now, event) = item {
+                    replay.step_input(now, event);
                 }
             }
         }
@@ -413,7 +414,21 @@ fn earlier_protocols_are_read_and_later_ones_rejected() {
 fn earlier_protocol_is_the_first_event() {
     let mut recording = encode_events(&[], 1);
     recording[12..16].copy_from_slice(&6_u32.to_le_bytes());
-    assert_eq!(read(&recording).0.first(), Some(&Item::Event(Time(0), Event::OfProtocol(6))));
+    assert_eq!(read(&recording).0.first(), Some(&InputItem::Input(Time(0), Input::OfProtocol(6))));
+}
+
+#[test]
+fn an_event_of_protocol_10_is_read_and_its_entry_keeps_its_position() {
+    let mut recording = encode_events(&[], 1);
+    recording.truncate(recording.len() - ending_block().len());
+    // Each record has the elapsed time, the positions of the entry and of its event, and the worker.
+    recording.extend(block(&[7, 1, 2, 4]));
+    let lost = Input::WorkerLost { worker: WorkerId(4), blames_tasks: true };
+    assert_eq!(read(&recording).0, [InputItem::Input(Time(7), lost.clone())]);
+
+    let mut written = Vec::new();
+    append(&mut written, &RecordEntry::Input(Cow::Owned(lost)));
+    assert_eq!(written, [5, 2, 4, 1]);
 }
 
 #[test]
@@ -428,7 +443,7 @@ fn size_limit_ends_the_recording_with_its_reason() {
     for limit in [ENDING_BYTES_MAX, 200, 500, unlimited - start] {
         let mut encoder = Encoder::new(&header(), limit);
         let endings: Vec<Ending> =
-            history.events.iter().filter_map(|(now, event)| encoder.record(*now, event)).collect();
+            history.events.iter().filter_map(|(now, event)| encoder.record_input(*now, event)).collect();
         assert_eq!(endings, [Ending::LimitReached]);
         assert!(encoder.has_ended());
         encoder.end(Time(0), Ending::Stopped);
@@ -437,7 +452,8 @@ fn size_limit_ends_the_recording_with_its_reason() {
         assert!(recording.len() as u64 <= start + limit);
         let (items, error) = read(&recording);
         assert!(error.is_none());
-        let (Some(Item::Ended(_, Ending::LimitReached)), events) = (items.last(), &items[..items.len() - 1]) else {
+        let (Some(InputItem::Ended(_, Ending::LimitReached)), events) = (items.last(), &items[..items.len() - 1])
+        else {
             panic!("{items:?}")
         };
         assert!(events.len() < history.events.len());
@@ -452,15 +468,15 @@ fn size_limit_ends_the_recording_with_its_reason() {
 fn an_event_that_is_too_large_ends_the_recording() {
     let mut encoder = Encoder::new(&header(), u64::MAX);
     let name = "x".repeat(BLOCK_BYTES_MAX);
-    let large = Event::FromClient { client: ClientId(0), message: FromClient::OpenJob { name, token: 0 } };
-    assert_eq!(encoder.record(Time(1), &Event::Tick), None);
-    assert_eq!(encoder.record(Time(2), &large), Some(Ending::TooLarge));
-    assert_eq!(encoder.record(Time(3), &Event::Tick), None);
+    let large = Input::FromClient { client: ClientId(0), message: FromClient::OpenJob { name, token: 0 }.into() };
+    assert_eq!(encoder.record_input(Time(1), &Input::Tick), None);
+    assert_eq!(encoder.record_input(Time(2), &large), Some(Ending::TooLarge));
+    assert_eq!(encoder.record_input(Time(3), &Input::Tick), None);
     let mut recording = Vec::new();
     encoder.take(&mut recording);
     let (items, error) = read(&recording);
     assert!(error.is_none());
-    assert_eq!(items, [Item::Event(Time(1), Event::Tick), Item::Ended(Time(2), Ending::TooLarge)]);
+    assert_eq!(items, [InputItem::Input(Time(1), Input::Tick), InputItem::Ended(Time(2), Ending::TooLarge)]);
 }
 
 #[test]
@@ -487,7 +503,7 @@ fn story_lists_every_transition_with_worker_and_attempt() {
     at(&mut history, 1_000_000);
     history.submit(1, 1);
     at(&mut history, 1_500_000);
-    history.event(Event::WorkerLost { worker: WorkerId(0) });
+    history.event(Input::WorkerLost { worker: WorkerId(0), blames_tasks: true });
     history.in_flight.clear();
     at(&mut history, 1_600_000);
     history.join(1);
@@ -506,9 +522,9 @@ fn story_lists_every_transition_with_worker_and_attempt() {
     let reader = Reader::open(recording.as_slice()).unwrap();
     let mut replay = Replay::new(reader.header()).watching(task(0));
     let mut story = Vec::new();
-    for item in reader {
-        if let Item::Event(now, event) = item.unwrap() {
-            story.extend(replay.step(now, event).map(|moment| moment.to_string()));
+    for item in read(&recording).0 {
+        if let InputItem::Input(now, event) = item {
+            story.extend(replay.step_input(now, event).map(|moment| moment.to_string()));
         }
     }
     assert_eq!(replay.kind_name(), "other");
@@ -547,10 +563,11 @@ fn story_includes_events_that_change_nothing() {
     let mut history = History::start();
     history.submit(1, 1);
     let stale = FromWorker::Finished { task: task(0), attempt: Attempt(9), nbytes: 1, run_us: 1, inline: None };
-    history.event(Event::FromWorker { worker: WorkerId(0), message: stale });
-    history.event(Event::Tick);
+    history.event(Input::FromWorker { worker: WorkerId(0), message: stale.into() });
+    history.event(Input::Tick);
     let mut replay = Replay::new(&header()).watching(task(0));
-    let moments: Vec<_> = history.events.iter().filter_map(|(now, event)| replay.step(*now, event.clone())).collect();
+    let moments: Vec<_> =
+        history.events.iter().filter_map(|(now, event)| replay.step_input(*now, event.clone())).collect();
     assert_eq!(moments.len(), 2, "{moments:?}");
     assert!(moments[0].is_change && !moments[1].is_change);
     assert!(moments[1].to_string().contains("still processing"), "{}", moments[1]);
@@ -567,16 +584,15 @@ fn a_replay_names_the_label_of_its_task() {
     history.client(FromClient::Submit { job: JobId(u32::MAX), token: 7, kinds: vec![], tasks });
     let mut replay = Replay::new(&header()).watching(task(0));
     for item in read(&encode_events(&history.events, 3)).0 {
-        if let Item::Event(now, event) = item {
-            replay.step(now, event);
+        if let InputItem::Input(now, event) = item {
+            replay.step_input(now, event);
         }
     }
     assert_eq!(replay.kind_name(), "load");
 }
 
 #[test]
-fn inputs_of_protocol_11_replay_and_the_released_iterator_leaves_them_out() {
-    use crate::protocol::{ClientMessage, Input};
+fn messages_that_only_an_envelope_has_are_replayed() {
     let (client, job) = (ClientId(0), header().first_job);
     let (task, options) = (TaskId::new(job, 0), TaskOptions::default());
     let tasks = vec![TaskSpec { task, kind: kinds()[0].kind, payload: data(20), inputs: SmallVec::new(), options }];
@@ -594,7 +610,6 @@ fn inputs_of_protocol_11_replay_and_the_released_iterator_leaves_them_out() {
     let mut bytes = Vec::new();
     encoder.take(&mut bytes);
     assert!(!bytes.windows(DATA.len()).any(|window| window == DATA));
-    assert_eq!(Reader::open(&bytes[..]).unwrap().map(Result::unwrap).count(), 4);
     let (mut reader, mut replay) = (Reader::open(&bytes[..]).unwrap(), Replay::new(&header()));
     while let Some(InputItem::Input(now, input)) = reader.next_input().transpose().unwrap() {
         replay.step_input(now, input);

@@ -46,7 +46,6 @@ pub type Digest = BTreeMap<NodeId, u64>;
 
 /// Some of one node's changes. Any node may pass them on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Delta {
     /// The node whose entries these are.
     pub origin: NodeId,
@@ -67,7 +66,6 @@ pub struct Delta {
 
 /// One update of a node's entries: an output was added, renamed or dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Change {
     /// The task whose output it is.
     pub task: TaskId,
@@ -83,7 +81,6 @@ pub struct Change {
 
 /// A registry entry: one output on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Holding {
     /// The attempt that computed the output.
     pub attempt: Attempt,
@@ -95,7 +92,6 @@ pub struct Holding {
 
 /// A partition of a data set, or one result of a detached job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct KeptPlace {
     /// The data set or detached job.
     pub set: Arc<KeptSet>,

@@ -11,7 +11,6 @@ use super::Registry;
 
 /// The name of outputs that belong together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum DataName {
     /// The outputs are kept under this name: as a data set, or as the results of a detached job.
     Kept(KeptName),
@@ -21,7 +20,6 @@ pub enum DataName {
 
 /// Outputs that belong together, as far as one node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct DataSet {
     /// The name of the outputs.
     pub name: DataName,
@@ -34,7 +32,6 @@ pub struct DataSet {
 
 /// An output that some node holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct DataPartition {
     /// The task whose output it is.
     pub task: TaskId,

@@ -76,7 +76,7 @@ impl ScalingPolicy {
 pub struct ScalingPlan {
     /// The names of the groups to start.
     pub start: Vec<String>,
-    /// The workers for [`FromClient::shrink`](crate::wire::FromClient::shrink).
+    /// The workers for [`ClientMessage::Shrink`](crate::protocol::ClientMessage::Shrink).
     pub retire: Vec<NodeId>,
     /// The names of the groups to stop. None of them has a worker in the cluster.
     pub stop: Vec<String>,

@@ -52,10 +52,7 @@ fn new_tasks_in(message: &ClientMessage) -> usize {
 
 fn tasks_in(message: &ClientMessage) -> usize {
     match message {
-        Base(FromClient::Release { tasks })
-        | ClientMessage::FireAndForget { tasks }
-        | ClientMessage::LetCallsFinish { tasks, .. }
-        | ClientMessage::LetWritesFinish { tasks, .. } => tasks.len(),
+        Base(FromClient::Release { tasks }) | ClientMessage::FireAndForget { tasks } => tasks.len(),
         _ => new_tasks_in(message),
     }
 }
@@ -269,22 +266,6 @@ impl Scheduler {
         tasks
     }
 
-    /// Repeats a request to let calls finish after the submission of those of its tasks that are in the backlog.
-    pub(super) fn defer_marks(
-        &mut self,
-        client: ClientId,
-        mut tasks: Vec<TaskId>,
-        request: impl FnOnce(Vec<TaskId>) -> ClientMessage,
-    ) {
-        tasks.retain(|task| is_not_yet_submitted(&self.cluster.jobs, *task));
-        if let Some(backlog) = self.admission.backlogs.get_mut(&client)
-            && !tasks.is_empty()
-            && backlog.has_capacity_for(tasks.len())
-        {
-            backlog.push(request(tasks));
-        }
-    }
-
     /// Admits the entire backlog of a disconnected client if it contains fire-and-forget tasks. Its other tasks are
     /// released in the same event.
     pub(super) fn admit_fire_and_forget_backlog(&mut self, client: ClientId, effects: &mut Outputs) {
@@ -345,8 +326,6 @@ impl Scheduler {
                 tasks.into_iter().for_each(|task| self.cluster.on_release(client, task))
             }
             ClientMessage::FireAndForget { tasks } => self.on_fire_and_forget(client, tasks, effects),
-            ClientMessage::LetCallsFinish { job, tasks } => self.cluster.on_let_calls_finish(client, job, &tasks),
-            ClientMessage::LetWritesFinish { job, tasks } => self.cluster.on_let_writes_finish(client, job, &tasks),
             _ => {}
         }
     }

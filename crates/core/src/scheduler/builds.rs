@@ -94,13 +94,11 @@ impl BuildNeeds {
 
 impl Scheduler {
     /// The functions that clients may submit: those of this binary and of the connected workers.
-    #[doc(hidden)]
     pub fn functions(&self) -> Vec<KindInfo> {
         self.cluster.kinds.available().cloned().collect()
     }
 
     /// True if [`Scheduler::functions`] has this one.
-    #[doc(hidden)]
     pub fn has_function(&self, kind: KindId) -> bool {
         self.cluster.kinds.is_available(kind)
     }

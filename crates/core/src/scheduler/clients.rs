@@ -43,7 +43,6 @@ impl Scheduler {
         self.resending.clients.remove(&client);
         self.recovery.forget_client(client);
         for job in self.clients.remove(&client).unwrap_or_default() {
-            self.cluster.stop_known_calls(job, effects);
             self.detach_client(job, effects);
         }
         self.drop_labels_of(client);
@@ -57,6 +56,7 @@ impl Scheduler {
             return;
         };
         for index in indices {
+            self.cluster.let_call_finish(TaskId::new(job_id, index), effects);
             self.transition(TaskId::new(job_id, index), StateData::Released, effects);
             if let Some(record) = self.cluster.jobs.get(TaskId::new(job_id, index)) {
                 self.cluster.attempts.closed = self.cluster.attempts.closed.max(record.attempt);
@@ -96,14 +96,7 @@ impl Scheduler {
                 let demand = Box::new(self.cluster.demand(target_us));
                 effects.send_to_client(client, ClientReply::Demand { token, demand });
             }
-            ClientMessage::LetCallsFinish { job, tasks } => {
-                self.cluster.on_let_calls_finish(client, job, &tasks);
-                self.defer_marks(client, tasks, |tasks| ClientMessage::LetCallsFinish { job, tasks });
-            }
-            ClientMessage::LetWritesFinish { job, tasks } => {
-                self.cluster.on_let_writes_finish(client, job, &tasks);
-                self.defer_marks(client, tasks, |tasks| ClientMessage::LetWritesFinish { job, tasks });
-            }
+            ClientMessage::LetCallsFinish { job, .. } => self.cluster.on_let_calls_finish(client, job),
             ClientMessage::StopCalls { job } => {
                 if self.cluster.is_owned_by(client, job) {
                     self.cluster.stop_calls(job, effects);
@@ -115,7 +108,7 @@ impl Scheduler {
             ClientMessage::DeclareFunctions { kinds } => {
                 kinds.iter().for_each(|info| self.cluster.kinds.learn(info.kind, Some(&info.name)));
             }
-            ClientMessage::Trace { .. } => {}
+            ClientMessage::LetWritesFinish { .. } | ClientMessage::Trace { .. } => {}
             ClientMessage::OfferResend { .. } => drop(self.resending.clients.insert(client)),
             ClientMessage::FireAndForget { tasks } => {
                 let tasks = self.defer_fire_and_forget(client, tasks);
@@ -240,7 +233,11 @@ impl Scheduler {
 
     fn on_cancel_any_job(&mut self, client: ClientId, token: u64, job: JobId, effects: &mut Outputs) {
         let (cancelled, problem) = match self.cluster.jobs.job(job).map(|job| job.client) {
-            None => (0, format!("there is no job {}", job.0)),
+            None => {
+                // The calls of a job may outlast it.
+                self.cluster.stop_calls(job, effects);
+                (0, format!("there is no job {}", job.0))
+            }
             Some(_) if self.recovery.is_restoring(job) => {
                 (0, format!("the client of job {} is reconnecting: try again", job.0))
             }
@@ -252,15 +249,22 @@ impl Scheduler {
         effects.send_to_client(client, ToClient::Done { token, moved: cancelled, problem });
     }
 
-    /// Cancels the unfinished tasks of a job, and returns their number.
+    /// Cancels the unfinished tasks of a job, kills their calls, and returns their number.
     fn cancel_job(&mut self, job_id: JobId, effects: &mut Outputs) -> u64 {
-        self.cluster.stop_known_calls(job_id, effects);
-        let Some(job) = self.cluster.jobs.job(job_id) else { return 0 };
+        let Some(job) = self.cluster.jobs.job_mut(job_id) else { return 0 };
+        // The job's tasks finish no calls until this is put back.
+        let finishing = job.finishing.take();
         let pending: Vec<u32> =
             job.iter().filter(|(_, record)| record.state.is_pending()).map(|(index, _)| index).collect();
+        if finishing.is_some() {
+            self.cluster.stop_calls(job_id, effects);
+        }
         // Tasks with a low index are cancelled first, and those that wait for them fail with them.
         for index in &pending {
             self.cancel(TaskId::new(job_id, *index), effects);
+        }
+        if let Some(job) = self.cluster.jobs.job_mut(job_id) {
+            job.finishing = finishing;
         }
         pending.len() as u64
     }

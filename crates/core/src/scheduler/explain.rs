@@ -19,7 +19,7 @@ impl Scheduler {
         self.explain_task(task).into()
     }
 
-    /// As [`Scheduler::explain`], in the current protocol.
+    /// As [`Scheduler::explain`], in the form that is sent to clients.
     pub(super) fn explain_task(&self, task: TaskId) -> TaskExplanation {
         let Some(record) = self.cluster.jobs.get(task) else {
             let is_backlogged = self.admission.contains_task(task);

@@ -102,14 +102,12 @@ mod workers;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, ClientId, JobId, Term, Time, WorkerId};
-use crate::ledger::{Entry, KeptEntry, KeptLabels};
-use crate::protocol::{ClientReply, Envelope, Input, KindDifference, Outputs, WorkerOrder};
-use crate::wire::{FromClient, FromWorker, KindInfo, ToClient, ToWorker, WorkerInfo};
+use crate::protocol::{ClientReply, Input, KindDifference, Outputs, WorkerOrder};
+use crate::wire::KindInfo;
 
 use self::admission::AdmissionControl;
 use self::cluster_state::ClusterState;
@@ -130,88 +128,11 @@ pub use self::stream::{PAGE_RECORDS_MAX, RECORDS_MAX};
 use self::transfers::TransferTable;
 pub use self::view::{JobView, StateCounts, TaskState, WorkerView};
 
-/// An event that the scheduler reacts to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
-pub enum Event {
-    /// Some time has passed. Sent about every [`TICK_US`] microseconds.
-    Tick,
-    /// A worker has registered under a fresh id.
-    WorkerJoined {
-        /// The worker's id, which no worker had before.
-        worker: WorkerId,
-        /// The worker's description of itself.
-        info: WorkerInfo,
-    },
-    /// A worker is gone: its link closed, or membership declared its node dead.
-    WorkerLost {
-        /// The worker.
-        worker: WorkerId,
-    },
-    /// A worker has sent a message.
-    FromWorker {
-        /// The worker.
-        worker: WorkerId,
-        /// The message.
-        message: FromWorker,
-    },
-    /// A client has connected under a fresh id.
-    ClientJoined {
-        /// The client's id, which no client had before.
-        client: ClientId,
-    },
-    /// A client has disconnected, which releases the results of its jobs.
-    ClientLost {
-        /// The client.
-        client: ClientId,
-    },
-    /// A client has sent a message.
-    FromClient {
-        /// The client.
-        client: ClientId,
-        /// The message.
-        message: FromClient,
-    },
-    /// The ledger keeps these outputs. A new scheduler receives this before any other event.
-    Restored(Arc<KeptEntry>),
-    /// The recovery is over: the previous scheduler's workers and clients have had time to reconnect.
-    Recovered,
-    /// A quorum has recorded this entry in the ledger.
-    Logged(Entry),
-    /// The ledger has not recorded an entry.
-    NotLogged {
-        /// The entry.
-        entry: Entry,
-        /// The reason, for display.
-        problem: String,
-    },
-    /// The labels of the tasks that the ledger keeps under a name. A new scheduler receives this before
-    /// [`Event::Recovered`].
-    RestoredLabels(Arc<KeptLabels>),
-    /// The following events were recorded under this earlier protocol version, and must be replayed with its rules. The
-    /// [reader](crate::record::Reader) of a recording emits this first.
-    OfProtocol(u32),
-}
-
-/// The messages and ledger entries that the scheduler wants to send, in order. The caller groups messages by receiver
-/// and sends each group as a batch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
-pub struct Effects {
-    /// Messages to workers.
-    pub to_workers: Vec<(WorkerId, ToWorker)>,
-    /// Messages to clients.
-    pub to_clients: Vec<(ClientId, ToClient)>,
-    /// Entries for the ledger. Each is answered by [`Event::Logged`] or [`Event::NotLogged`].
-    pub to_log: Vec<Entry>,
-}
-
-/// The time between two [`Event::Tick`]s, in microseconds.
+/// The time between two [`Input::Tick`]s, in microseconds.
 pub const TICK_US: u64 = 50_000;
 
 /// The settings of a scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Config {
     /// The functions in this binary. A submission is refused if it names a function that is neither here nor on a
     /// worker.
@@ -283,8 +204,6 @@ pub struct Scheduler {
     resending: ResendState,
     stream: StreamRecorder,
     exchanges: ExchangeTable,
-    /// Reused by [`Scheduler::handle`], and empty between events.
-    outputs: Outputs,
     /// The number of events since the last check of the invariants.
     #[cfg(debug_assertions)]
     unchecked: u64,
@@ -313,7 +232,6 @@ impl Scheduler {
             resending: ResendState::default(),
             stream: StreamRecorder::default(),
             exchanges: ExchangeTable::default(),
-            outputs: Outputs::default(),
             #[cfg(debug_assertions)]
             unchecked: 0,
         }
@@ -327,7 +245,7 @@ impl Scheduler {
     }
 
     /// Makes the scheduler recover from a ledger, with job ids reserved up to [`Scheduler::jobs_below`]. First come the
-    /// persisted outputs ([`Event::Restored`]), then the reports of workers and clients, until [`Event::Recovered`].
+    /// persisted outputs ([`Input::Restored`]), then the reports of workers and clients, until [`Input::Recovered`].
     pub fn recovering(mut self) -> Scheduler {
         self.persisted_outputs.reserve();
         self.recovery.is_in_progress = true;
@@ -341,23 +259,13 @@ impl Scheduler {
         self
     }
 
-    /// Handles an event and appends its effects. The cost of a task event is independent of the number of tasks and
-    /// workers; it depends only on the number of distinct requirements among queued tasks.
-    pub fn handle(&mut self, now: Time, event: Event, effects: &mut Effects) {
-        let mut outputs = std::mem::take(&mut self.outputs);
-        self.apply(now, Input::from_v10(event), &mut outputs);
-        outputs.drain_into_v10(effects);
-        self.outputs = outputs;
-    }
-
     /// The latest protocol that all registered workers speak; `None` without workers.
-    #[doc(hidden)]
     pub fn workers_protocol(&self) -> Option<u32> {
         self.cluster.pool.iter().map(|(_, worker)| worker.protocol).min()
     }
 
-    /// As [`Scheduler::handle`], in the current protocol.
-    #[doc(hidden)]
+    /// Handles an input and appends its outputs. The cost of a task event is independent of the number of tasks and
+    /// workers; it depends only on the number of distinct requirements among queued tasks.
     pub fn apply(&mut self, now: Time, input: Input, effects: &mut Outputs) {
         self.cluster.now = self.cluster.now.max(now);
         match input {

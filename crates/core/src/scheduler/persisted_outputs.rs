@@ -413,7 +413,6 @@ impl Scheduler {
         self.abort_restore(id);
         let Some(job) = self.cluster.jobs.job_mut(id) else { return };
         job.client = NO_CLIENT;
-        job.finishing = None;
         let indices: Vec<u32> = job.iter().map(|(index, _)| index).collect();
         for index in indices {
             let Some(record) = job.get_mut(index) else { continue };

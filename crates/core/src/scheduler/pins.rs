@@ -2,9 +2,14 @@
 //!
 //! That worker is the only holder. The output is never replicated or moved, and is recomputed when the worker leaves or
 //! the state is lost. Workers report their pins to each new scheduler, so the ledger does not store them.
+//!
+//! An actor's state is not a function of its inputs, so its task fails instead. Only a named actor, whose task is
+//! persisted, starts again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::TaskId;
 use crate::protocol::Outputs;
 use crate::wire::PinKind;
@@ -43,14 +48,23 @@ impl Scheduler {
     pub(super) fn on_unpinned(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         let is_lost = self.cluster.pin_of(task).is_some_and(|(holder, _)| holder == slot);
         let Some(pins) = self.cluster.pins.by_worker.get_mut(&slot) else { return };
-        pins.remove(&task);
+        let kind = pins.remove(&task);
         if pins.is_empty() {
             self.cluster.pins.by_worker.remove(&slot);
         }
-        self.cluster.mark_pin_lost(task);
+        self.cluster.mark_pin_lost(task, kind);
         if is_lost {
             self.recompute_lost(&[task], effects);
         }
+    }
+
+    /// Fails the task of a lost actor that is needed again, and its dependents.
+    pub(super) fn fail_lost_actor(&mut self, task: TaskId, effects: &mut Outputs) {
+        let Some(record) = self.cluster.jobs.get(task) else { return };
+        let message = "the actor has ended or lost its worker, and its state is lost: submit it again".to_owned();
+        let cause = FailureCause::Error { message, sources: Vec::new() };
+        let failure = TaskFailure { task, name: self.cluster.kinds.name(record.kind), node: None, cause };
+        self.fail(task, Arc::new(failure), effects);
     }
 }
 
@@ -80,14 +94,15 @@ impl ClusterState {
 
     /// Forgets the pins of a worker that is gone.
     pub(super) fn drop_pins(&mut self, slot: PoolSlot) {
-        for task in self.pins.by_worker.remove(&slot).unwrap_or_default().into_keys() {
-            self.mark_pin_lost(task);
+        for (task, kind) in self.pins.by_worker.remove(&slot).unwrap_or_default() {
+            self.mark_pin_lost(task, Some(kind));
         }
     }
 
-    fn mark_pin_lost(&mut self, task: TaskId) {
+    fn mark_pin_lost(&mut self, task: TaskId, kind: Option<PinKind>) {
         if let Some(record) = self.jobs.get_mut(task) {
             record.has_lost_pin = true;
+            record.has_lost_actor |= kind == Some(PinKind::Handle) && self.rules.fails_lost_actors;
         }
     }
 

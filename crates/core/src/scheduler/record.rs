@@ -165,10 +165,8 @@ pub(super) struct SchedulerTask {
     pub(super) has_ahead_dependents: bool,
     /// True if an earlier output was [pinned](super::pins). Workers may still have stale copies.
     pub(super) has_lost_pin: bool,
-    /// True if this task and its inputs [finish their calls](super::finishing) when it becomes unneeded.
-    pub(super) lets_calls_finish: bool,
-    /// True if the task calls a known writer, and [finishes that call](super::finishing) also after a cancellation.
-    pub(super) is_write: bool,
+    /// True if that output was the handle of an actor, until the client retries the task.
+    pub(super) has_lost_actor: bool,
     /// The number of names under which the output is kept without a client.
     pub(super) persist_count: u8,
     /// The replication factor.
@@ -208,8 +206,7 @@ impl SchedulerTask {
             announced: false,
             has_ahead_dependents: false,
             has_lost_pin: false,
-            lets_calls_finish: false,
-            is_write: false,
+            has_lost_actor: false,
             persist_count: 0,
             replicas: if is_set { 0 } else { options.replicas },
         }

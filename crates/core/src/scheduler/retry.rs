@@ -20,6 +20,7 @@ impl Scheduler {
                 continue;
             }
             record.workers_lost = 0;
+            record.has_lost_actor = false;
             stack.extend(record.inputs.iter().map(|input| TaskId::new(task.job, *input)));
             self.transition(task, StateData::Released, effects);
             failed.push(task);

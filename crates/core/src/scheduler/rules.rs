@@ -31,6 +31,11 @@ pub(super) struct Rules {
     pub(super) takes_numbers_as_names: bool,
     /// True if a task from the ledger whose function this binary lacks waits for a worker that has it.
     pub(super) waits_for_missing_functions: bool,
+    /// True if workers are told to [finish the calls](super::finishing) of unneeded tasks. The orders of earlier
+    /// protocols, which did so for some tasks, influenced no decision and are not reproduced.
+    pub(super) finishes_unneeded_calls: bool,
+    /// True if the task of an actor fails once its [pinned](super::pins) state is lost, unless it has a name.
+    pub(super) fails_lost_actors: bool,
 }
 
 impl Rules {
@@ -49,6 +54,8 @@ impl Rules {
             ignores_widespread_inputs: version >= 11,
             takes_numbers_as_names: version >= 14,
             waits_for_missing_functions: version >= 15,
+            finishes_unneeded_calls: version >= 16,
+            fails_lost_actors: version >= 16,
         }
     }
 }

@@ -138,6 +138,10 @@ impl Scheduler {
                 self.require_value(task, effects);
                 continue;
             }
+            if record.has_lost_actor && record.persist_count == 0 {
+                self.fail_lost_actor(task, effects);
+                continue;
+            }
             let inputs = record.inputs.clone();
             let mut unfinished = 0;
             let mut failure = None;
@@ -177,16 +181,12 @@ impl Scheduler {
                 .iter()
                 .filter(|dependent| job.get(**dependent).is_some_and(SchedulerTask::needs_inputs));
             stack.extend(waiting.map(|dependent| TaskId::new(task.job, *dependent)));
-            if record.is_write && matches!(failure.cause, FailureCause::Cancelled) {
-                self.cluster.let_write_finish(task, effects);
+            if matches!(failure.cause, FailureCause::Cancelled) {
+                self.cluster.let_call_finish(task, effects);
             }
             self.transition(task, StateData::Erred { failure: Arc::clone(&failure) }, effects);
-            let unneeded_before = self.cluster.pending.unneeded.len();
             for input in inputs {
                 self.cluster.drop_waiter(TaskId::new(task.job, input));
-            }
-            if !matches!(failure.cause, FailureCause::Cancelled) {
-                self.cluster.mark_unneeded_since(unneeded_before);
             }
             let Some(record) = self.cluster.jobs.get_mut(task) else { continue };
             record.announced = false;
@@ -267,13 +267,10 @@ impl Scheduler {
             }
             let is_pending = record.needs_inputs();
             let is_forgotten = record.dependents_live == 0;
-            let (is_marked, unneeded_before) = (record.lets_calls_finish, self.cluster.pending.unneeded.len());
             if is_forgotten || is_pending || record.state.is_memory() {
                 let inputs = if is_pending && !is_forgotten { record.inputs.clone() } else { Default::default() };
-                if is_marked {
+                if is_pending {
                     self.cluster.let_call_finish(task, effects);
-                } else if record.is_write {
-                    self.cluster.let_write_finish(task, effects);
                 }
                 if is_forgotten && !self.fingerprints.jobs.is_empty() {
                     self.forget_fingerprint(task, effects);
@@ -285,9 +282,6 @@ impl Scheduler {
             }
             if is_forgotten {
                 self.cluster.forget(task, is_pending);
-            }
-            if is_marked && is_pending {
-                self.cluster.mark_unneeded_since(unneeded_before);
             }
         }
     }

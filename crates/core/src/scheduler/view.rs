@@ -43,7 +43,6 @@ impl StateCounts {
 
 /// A worker as the scheduler sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct WorkerView {
     /// The worker's id.
     pub worker: WorkerId,
@@ -63,7 +62,6 @@ pub struct WorkerView {
 
 /// A job as the scheduler sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct JobView {
     /// The job's id.
     pub job: JobId,

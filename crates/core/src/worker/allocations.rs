@@ -66,7 +66,6 @@ impl Allocations {
 
 impl Worker {
     /// The cores and devices of an attempt that was dispatched and has not ended; `None` if it has neither.
-    #[doc(hidden)]
     pub fn allocation(&self, task: TaskId, attempt: Attempt) -> Option<&Allocation> {
         let (allocation, _) = self.allocations.running.get(&task)?;
         (self.running.get(&task)?.attempt == attempt).then_some(allocation)

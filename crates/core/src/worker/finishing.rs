@@ -7,13 +7,11 @@ use super::{Effect, Worker};
 
 impl Worker {
     /// Names the functions whose tasks can stop between two calls. All others are cancelled at once.
-    #[doc(hidden)]
     pub fn let_kinds_finish(&mut self, kinds: Vec<KindId>) {
         self.finishing_kinds = kinds;
     }
 
     /// `Some` if an [`Effect::Cancel`] of this task must let it finish its call.
-    #[doc(hidden)]
     pub fn allowed_call(&self, task: TaskId) -> Option<AllowedCall> {
         self.running.get(&task)?.allowed_call
     }

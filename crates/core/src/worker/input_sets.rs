@@ -42,7 +42,6 @@ impl InputSets {
 
 impl Worker {
     /// The number of known input sets.
-    #[doc(hidden)]
     pub fn input_sets_len(&self) -> usize {
         self.input_sets.0.len()
     }

@@ -82,7 +82,7 @@ use smallvec::SmallVec;
 use crate::failure::FailureCause;
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, KindId, NodeId, TaskId, Time, WorkerId};
-use crate::protocol::{AllowedCall, WorkerEffect, WorkerEffects, WorkerEvent, WorkerOrder};
+use crate::protocol::{AllowedCall, WorkerEffects, WorkerEvent, WorkerOrder};
 use crate::registry::Holding;
 use crate::spec::{PartOf, Requirements, Resources};
 use crate::wire::{FromWorker, PinKind, Priority, ToWorker, WorkerStatus};
@@ -101,12 +101,9 @@ use self::registry_lookup::RegistryLookup;
 use self::shuffle_reads::ShuffleReads;
 use self::stale_outputs::StaleOutputs;
 
-/// An event that the worker reacts to.
+/// An event of the worker's own node.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Event {
-    /// The scheduler has sent a message.
-    FromScheduler(ToWorker),
     /// A fetch has ended. Fetched outputs are in the store.
     Fetched {
         /// The worker that was asked.
@@ -192,7 +189,6 @@ pub const TICK_US: u64 = 20_000;
 
 /// The result of an execution.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Outcome {
     /// The output is in the store.
     Stored {
@@ -212,7 +208,6 @@ pub enum Outcome {
 
 /// An action that the worker wants its caller to perform, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Effect {
     /// Sends a message to the scheduler.
     ToScheduler(FromWorker),
@@ -288,7 +283,6 @@ pub enum Effect {
 
 /// A task whose inputs are all in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Execution {
     /// The task.
     pub task: TaskId,
@@ -311,7 +305,6 @@ pub struct Execution {
 
 /// The settings of a worker.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Config {
     /// The worker's node.
     pub node: NodeId,
@@ -487,18 +480,6 @@ impl Worker {
 
     /// Handles an event and appends its effects. Time never runs backwards here: a `now` that is earlier than in a
     /// previous event is ignored.
-    pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
-        self.apply_v10(now, WorkerEvent::Base(event), effects);
-    }
-
-    fn apply_v10(&mut self, now: Time, event: WorkerEvent, effects: &mut Vec<Effect>) {
-        let mut outputs = WorkerEffects::default();
-        self.apply(now, event, &mut outputs);
-        effects.extend(outputs.0.into_iter().filter_map(WorkerEffect::into_v10));
-    }
-
-    /// As [`Worker::handle`], in the current protocol.
-    #[doc(hidden)]
     pub fn apply(&mut self, now: Time, event: WorkerEvent, effects: &mut WorkerEffects) {
         self.now = self.now.max(now);
         match event {
@@ -509,9 +490,7 @@ impl Worker {
             WorkerEvent::Fingerprint(output) => self.on_fingerprint(output, effects),
             WorkerEvent::Step { task, attempt, step } => self.on_step(task, attempt, step),
             WorkerEvent::Base(event) => self.on_event(event, effects),
-            WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => {
-                self.on_event(Event::FromScheduler(message), effects);
-            }
+            WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => self.on_base_order(message, effects),
             WorkerEvent::FromScheduler(WorkerOrder::DescribeSet { set, members }) => {
                 self.input_sets.insert(set, members);
             }
@@ -541,12 +520,18 @@ impl Worker {
         }
     }
 
+    fn on_base_order(&mut self, message: ToWorker, effects: &mut WorkerEffects) {
+        let effects_before = effects.0.len();
+        // Only a bug in the caller can deliver a message without a connection.
+        if self.is_registered {
+            self.on_scheduler_message(message, effects);
+        }
+        self.finish_event(effects_before, effects);
+    }
+
     fn on_event(&mut self, event: Event, effects: &mut WorkerEffects) {
         let effects_before = effects.0.len();
         match event {
-            // Only a bug in the caller can deliver a message without a connection.
-            Event::FromScheduler(_) if !self.is_registered => {}
-            Event::FromScheduler(message) => self.on_scheduler_message(message, effects),
             Event::Fetched { from, outcome } => self.on_fetched(from, outcome, effects),
             Event::Sought { task, nbytes } => self.on_lookup_done(task, nbytes, effects),
             Event::NoRoom { task, message } => self.on_store_full(task, &message, effects),
@@ -569,6 +554,11 @@ impl Worker {
                 effects.push(Effect::ToScheduler(FromWorker::Leaving));
             }
         }
+        self.finish_event(effects_before, effects);
+    }
+
+    /// Starts the work that an event has made possible. The event's effects begin at the position `effects_before`.
+    fn finish_event(&mut self, effects_before: usize, effects: &mut WorkerEffects) {
         self.hand_back_if_draining(effects);
         self.hand_back_withdrawn(effects);
         self.admit_reads(effects);

@@ -1,14 +1,13 @@
 //! Pinned outputs: handles to state that lives on this worker. They are reported to each new scheduler.
 
 use crate::ids::{Attempt, TaskId};
-use crate::protocol::{WorkerEffects, WorkerEvent, WorkerMessage};
+use crate::protocol::{WorkerEffects, WorkerMessage};
 use crate::wire::PinKind;
 
-use super::{Effect, Worker};
+use super::Worker;
 
 /// The creation or loss of the state that a pinned output refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct PinChange {
     /// The task, which still runs when its pin starts.
     pub task: TaskId,
@@ -20,10 +19,6 @@ pub struct PinChange {
 
 impl Worker {
     /// Handles a change of a pin. An output whose state is gone is dropped.
-    pub fn change_pin(&mut self, change: PinChange, effects: &mut Vec<Effect>) {
-        self.apply_v10(self.now, WorkerEvent::Pin(change), effects);
-    }
-
     pub(super) fn on_pin_change(&mut self, PinChange { task, attempt, kind }: PinChange, effects: &mut WorkerEffects) {
         let message = match kind {
             Some(kind) => {

@@ -78,14 +78,12 @@ impl ShuffleReads {
 
 impl Worker {
     /// Bounds the parts that are fetched for shuffle reads by a share of this memory limit, in bytes; 0 for no limit.
-    #[doc(hidden)]
     pub fn with_memory_limit(mut self, nbytes: u64) -> Worker {
         self.shuffle_reads.memory_limit = nbytes;
         self
     }
 
     /// Appends the bytes that were fetched for shuffle reads since the last call.
-    #[doc(hidden)]
     pub fn take_exchange_events(&mut self, events: &mut Vec<ExchangeEvent>) {
         while let Some((read, nbytes)) = self.shuffle_reads.unreported.pop_first() {
             events.push(ExchangeEvent::Fetched { join: read, nbytes });

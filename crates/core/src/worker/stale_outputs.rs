@@ -11,7 +11,7 @@ use crate::ids::TaskId;
 use crate::protocol::{OutputFingerprint, StaleAttempts, WorkerEffects, WorkerEvent, WorkerMessage, WorkerOrder};
 use crate::wire::ToWorker;
 
-use super::{Event, Worker};
+use super::Worker;
 
 /// The number of fingerprints below which those of dropped outputs are not removed.
 const PRUNING_THRESHOLD: usize = 64;
@@ -71,7 +71,7 @@ impl Worker {
             if let Some(attempt) = self.assignments.get(task).map(|assigned| assigned.attempt)
                 && stale.contains(attempt)
             {
-                self.on_event(Event::FromScheduler(ToWorker::Cancel { task: *task, attempt }), effects);
+                self.on_base_order(ToWorker::Cancel { task: *task, attempt }, effects);
             }
         }
         let outputs: FixedMap<TaskId, StaleAttempts> = outputs.into_iter().collect();

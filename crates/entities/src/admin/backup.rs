@@ -18,7 +18,7 @@ use crate::mail::encode_row;
 /// It ends with the version of the format.
 const MAGIC: &[u8] = b"Starling backup 1\n";
 
-/// The key of a row that only backups have. As a row, it leaves them readable for protocol 12.
+/// The key of a row that only backups have.
 const LINEAGE_KEY: &[u8] = b"\0lineage";
 
 /// The last row of a backup, which says what cluster it is from.

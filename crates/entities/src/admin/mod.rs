@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
-use starling_core::protocol::{EntityOverview, V13};
+use starling_core::protocol::EntityOverview;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -271,14 +271,6 @@ impl EntityAdmin {
                     return Err(AdminError::Unavailable(why));
                 }
             }
-        };
-        let request = match request {
-            AdminRequest::OverviewWithVersions if connection.protocol < V13 => &AdminRequest::Overview,
-            AdminRequest::RetryDeadLetters { .. } if connection.protocol < V13 => {
-                let why = "the leader cannot retry in bulk: upgrade it, or retry the dead letters one by one";
-                return Err(AdminError::Unavailable(why.to_owned()));
-            }
-            request => request,
         };
         connection.sink.send(encode_row(request).unwrap_or_default()).await.map_err(|()| AdminError::Interrupted)?;
         Ok(connection)

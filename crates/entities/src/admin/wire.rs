@@ -27,7 +27,6 @@ pub(crate) enum AdminRequest {
         version: u32,
     },
     Backup,
-    /// Since protocol 13, as is the following.
     OverviewWithVersions,
     /// Retries a page of the dead letters after an id. Without `until`, the leader chooses its latest id for that.
     RetryDeadLetters {

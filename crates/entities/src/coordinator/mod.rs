@@ -24,7 +24,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
-use starling_core::protocol::{EntityLoad, V12, V13};
+use starling_core::protocol::EntityLoad;
 use starling_quorum::{Quorum, TableError, View};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -59,7 +59,7 @@ const TYPES_MAX: usize = 1024;
 const QUEUED_BATCHES_MAX: usize = 1024;
 /// The largest number of jobs of operators that wait for the writer. Further ones wait on their connections.
 const QUEUED_ADMIN_JOBS_MAX: usize = 16;
-/// The pause before the nodes are asked again whether they speak protocol 12, or the table is read again.
+/// The pause before the table is read again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts a coordinator for each term in which this node leads, when the first session arrives.
@@ -158,7 +158,7 @@ struct State {
 /// A node and its latest session.
 struct Member {
     peer: Arc<Peer>,
-    /// The number of its process. A node of protocol 12 does not send it.
+    /// The number of its process. The node sends it right after it has joined.
     process: Option<u64>,
     last_ping: Instant,
     /// The last ping, until it is answered.
@@ -170,7 +170,7 @@ struct Member {
     /// The version of the filters that all nodes must see before this node's subscription is confirmed.
     awaited_filters: Option<u64>,
     /// What the node was last told.
-    mail_state: MailState,
+    mail_state: Option<MailState>,
     /// Its last report, indexed as its types.
     loads: Vec<EntityLoad>,
     /// True from the request to hold back calls until the node reports that its earlier ones are answered.
@@ -184,8 +184,6 @@ struct Peer {
     type_names: Vec<String>,
     /// True while a batch of the session is unanswered.
     has_batch: AtomicBool,
-    /// The latest protocol that both sides speak.
-    protocol: u32,
     outbox: Arc<Outbox>,
 }
 
@@ -211,7 +209,6 @@ impl Coordinator {
                 () = reminders::run(&self) => {}
                 () = reminders::correct_distant(&self) => {}
                 () = post_office::run(&self) => {}
-                () = self.wait_for_upgrade() => {}
             }
         };
         tokio::select! {
@@ -234,27 +231,6 @@ impl Coordinator {
         state.versions.load(&versions, &voters);
         counts.iter().flatten().for_each(|row| state.mail.load(row));
         Ok(())
-    }
-
-    /// Allows posts if all nodes speak protocol 12, and returns whether they are allowed.
-    async fn check_upgrade(&self) -> bool {
-        if self.state.lock().mail.state() == MailState::Unsupported {
-            let voters = self.quorum.view().borrow().voters.clone();
-            if self.node.environment.check_protocol(V12, voters).await.is_err() {
-                return false;
-            }
-            self.state.lock().mail.open();
-            self.wake.notify_one();
-        }
-        true
-    }
-
-    /// Never returns.
-    async fn wait_for_upgrade(&self) {
-        while !self.check_upgrade().await {
-            sleep(RETRY_INTERVAL).await;
-        }
-        std::future::pending().await
     }
 
     fn has_leader_lease(&self) -> bool {
@@ -295,10 +271,7 @@ impl Coordinator {
 
     fn update_time(&self, state: &mut State, voters: &[NodeId]) {
         // A voter without entity types has a session only once there is a table.
-        let may_report = |voter: &NodeId| match state.members.get(voter) {
-            Some(member) => member.peer.protocol >= V13,
-            None => self.quorum.ledger().has_table(),
-        };
+        let may_report = |voter: &NodeId| state.members.contains_key(voter) || self.quorum.ledger().has_table();
         state.timekeeper.update(self.node.environment.now_ms(), voters, may_report, Instant::now());
     }
 
@@ -315,7 +288,7 @@ impl Coordinator {
     /// Serves a session until it closes or the term ends.
     pub(crate) async fn serve(self: Arc<Coordinator>, node: NodeId, connection: Connection) {
         let outbox = Arc::new(Outbox::default());
-        let receive = self.receive(node, connection.protocol, &outbox, connection.stream);
+        let receive = self.receive(node, &outbox, connection.stream);
         let receive = async { self.ended.run_until_cancelled(receive).await? };
         outbox.serve(connection.sink, receive).await;
         let mut state = self.state.lock();
@@ -326,20 +299,14 @@ impl Coordinator {
     }
 
     /// Returns when the session is closed, malformed or expired.
-    async fn receive(
-        &self,
-        node: NodeId,
-        protocol: u32,
-        outbox: &Arc<Outbox>,
-        mut stream: BoxStream<'static, Bytes>,
-    ) -> Option<()> {
+    async fn receive(&self, node: NodeId, outbox: &Arc<Outbox>, mut stream: BoxStream<'static, Bytes>) -> Option<()> {
         let mut peer = None;
         loop {
             let frame = timeout(CLOSE_TIMEOUT, stream.next()).await.ok()??;
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 match (wire::take_item(&mut rest)?, &peer) {
-                    (ToCoordinator::Join(join), None) => peer = Some(self.join(node, protocol, outbox, join)?),
+                    (ToCoordinator::Join(join), None) => peer = Some(self.join(node, outbox, join)?),
                     (ToCoordinator::Batch(batch), Some(peer)) => {
                         self.batches
                             .send(QueuedBatch::new(Arc::clone(peer), batch, BatchMail::default())?)
@@ -356,19 +323,13 @@ impl Coordinator {
         }
     }
 
-    fn join(&self, node: NodeId, protocol: u32, outbox: &Arc<Outbox>, join: Join) -> Option<Arc<Peer>> {
+    fn join(&self, node: NodeId, outbox: &Arc<Outbox>, join: Join) -> Option<Arc<Peer>> {
         let is_valid = join.types.len() <= TYPES_MAX
             && join.claims.len() <= join.types.len() * SHARDS
             && join.types.iter().all(|(name, _)| name.len() <= NAME_BYTES_MAX);
         is_valid.then_some(())?;
         let type_names = join.types.iter().map(|(name, _)| name.clone()).collect();
-        let peer = Arc::new(Peer {
-            node,
-            type_names,
-            has_batch: AtomicBool::new(false),
-            protocol,
-            outbox: Arc::clone(outbox),
-        });
+        let peer = Arc::new(Peer { node, type_names, has_batch: AtomicBool::new(false), outbox: Arc::clone(outbox) });
         let mut state = self.state.lock();
         if state.placement.count_types_with(&join) > TYPES_MAX {
             tracing::warn!(%node, "a node is refused: the cluster would have more than {TYPES_MAX} types of entities");
@@ -384,7 +345,7 @@ impl Coordinator {
             filter: former.map(|former| former.filter).unwrap_or_default(),
             filters_seen: 0,
             awaited_filters: None,
-            mail_state: MailState::default(),
+            mail_state: None,
             loads: Vec::new(),
             has_open_calls: false,
         };
@@ -402,7 +363,7 @@ impl Coordinator {
             ToCoordinator::Ping { sent_us } => {
                 (member.last_ping, member.unanswered_ping) = (Instant::now(), Some(sent_us));
                 // A leader without a lease stays silent, so that the node looks for another.
-                if peer.protocol >= V13 && self.has_leader_lease() {
+                if self.has_leader_lease() {
                     peer.outbox.push(&state.timekeeper.message(sent_us, Instant::now()));
                 }
                 self.answer_pings(state, Some(peer.node));
@@ -483,10 +444,8 @@ impl State {
     /// Tells the nodes whether the cluster takes posts, if that has changed.
     fn publish_mail_state(&mut self) {
         let state = self.mail.state();
-        for member in
-            self.members.values_mut().filter(|member| member.peer.protocol >= V12 && member.mail_state != state)
-        {
-            member.mail_state = state;
+        for member in self.members.values_mut().filter(|member| member.mail_state != Some(state)) {
+            member.mail_state = Some(state);
             member.peer.outbox.push(&FromCoordinator::MailState(state));
         }
     }
@@ -509,7 +468,7 @@ impl State {
         let seen_by_all = self.members.values().map(|member| member.filters_seen).min();
         for member in self.members.values_mut() {
             let outbox = &member.peer.outbox;
-            if !member.is_welcomed && member.peer.protocol >= V13 {
+            if !member.is_welcomed {
                 // The node needs the time before its first handler.
                 outbox.push(&self.timekeeper.message(member.unanswered_ping.unwrap_or(0), Instant::now()));
             }

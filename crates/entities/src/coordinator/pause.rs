@@ -2,11 +2,10 @@
 //! has committed a change cannot run again.
 //!
 //! First the nodes hold back new calls, while handlers still call each other. Then all shards are drained, which also
-//! covers posts, reminders and the calls of earlier releases.
+//! covers posts and reminders.
 
 use std::time::Duration;
 
-use starling_core::protocol::V15;
 use tokio::time::{Instant, sleep};
 
 use super::{Coordinator, State};
@@ -46,7 +45,7 @@ impl Coordinator {
 
 impl State {
     fn hold_calls(&mut self, are_held: bool) {
-        for member in self.members.values_mut().filter(|member| member.peer.protocol >= V15) {
+        for member in self.members.values_mut() {
             member.has_open_calls = are_held;
             member.peer.outbox.push(&FromCoordinator::HoldCalls(are_held));
         }

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::protocol::V12;
 use starling_quorum::{Quorum, Row, TableError, TableWrite};
 use tokio::time::sleep;
 
@@ -25,9 +24,8 @@ const PAGE_POSTS_MAX: usize = 64;
 /// The mail of one term.
 pub(super) struct PostOffice {
     last_id: MessageId,
-    /// `None` until all nodes speak protocol 12.
-    counts: Option<MailCounts>,
-    /// The counts in the table.
+    counts: MailCounts,
+    /// The counts in the table, if it has that row.
     stored_counts: Option<MailCounts>,
     /// The receivers of the posts that are being committed.
     receivers: HashSet<EntityId>,
@@ -36,17 +34,12 @@ pub(super) struct PostOffice {
 impl PostOffice {
     pub(super) fn new(term: u64) -> PostOffice {
         let last_id = MessageId { sender: term, sequence: 0 };
-        PostOffice { last_id, counts: None, stored_counts: None, receivers: HashSet::new() }
+        PostOffice { last_id, counts: MailCounts::default(), stored_counts: None, receivers: HashSet::new() }
     }
 
     pub(super) fn load(&mut self, row: &[u8]) {
         self.stored_counts = postcard::from_bytes(row).ok();
-        self.counts = self.stored_counts;
-    }
-
-    /// Allows posts, since all nodes speak protocol 12.
-    pub(super) fn open(&mut self) {
-        self.counts.get_or_insert_default();
+        self.counts = self.stored_counts.unwrap_or_default();
     }
 
     /// No post or dead letter has a later id.
@@ -55,20 +48,16 @@ impl PostOffice {
     }
 
     pub(super) fn counts(&self) -> MailCounts {
-        self.counts.unwrap_or_default()
+        self.counts
     }
 
     pub(super) fn state(&self) -> MailState {
-        match self.counts {
-            None => MailState::Unsupported,
-            Some(counts) if counts.posts + counts.dead_letters >= LETTERS_MAX => MailState::Full,
-            Some(_) => MailState::Open,
-        }
+        if self.counts.posts + self.counts.dead_letters >= LETTERS_MAX { MailState::Full } else { MailState::Open }
     }
 
     /// The write for a change of the entity with this type and key. `epoch` is the latest one.
     fn write(&mut self, (type_name, key): (&str, &str), change: &MailChange, epoch: Epoch, now_ms: u64) -> TableWrite {
-        let counts = self.counts.get_or_insert_default();
+        let counts = &mut self.counts;
         self.last_id.sequence += 1;
         match change {
             MailChange::Post(receiver, content) => {
@@ -92,18 +81,17 @@ impl PostOffice {
 
     /// The write that removes a dead letter, which must exist.
     pub(super) fn remove_dead_letter(&mut self, id: MessageId) -> TableWrite {
-        let counts = self.counts.get_or_insert_default();
-        counts.dead_letters = counts.dead_letters.saturating_sub(1);
+        self.counts.dead_letters = self.counts.dead_letters.saturating_sub(1);
         (dead_letter_key(id), None)
     }
 
     pub(super) fn has_changes(&self) -> bool {
-        self.counts != self.stored_counts
+        Some(self.counts) != self.stored_counts
     }
 
     /// The write of the counts, if they have changed.
     pub(super) fn take_write(&mut self) -> Option<TableWrite> {
-        let counts = self.counts.filter(|_| self.has_changes())?;
+        let counts = self.has_changes().then_some(self.counts)?;
         self.stored_counts = Some(counts);
         Some((Bytes::from_static(COUNTS_KEY), encode_row(&counts)))
     }
@@ -168,7 +156,7 @@ impl super::State {
 
     pub(super) fn wake_receivers(&self, receivers: impl IntoIterator<Item = EntityId>) {
         for entity in receivers {
-            if let Some(peer) = self.owner_of(&entity).filter(|peer| peer.protocol >= V12) {
+            if let Some(peer) = self.owner_of(&entity) {
                 peer.outbox.push(&FromCoordinator::Mail(entity));
             }
         }

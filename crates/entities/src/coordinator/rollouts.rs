@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::NodeId;
-use starling_core::protocol::V13;
 
 use super::{Peer, State};
 use crate::host::handover::KEYS_MAX;
@@ -17,7 +16,7 @@ impl State {
     pub(super) fn publish_roster(&mut self) {
         let roster = self.current_roster();
         let has_changed = roster != self.roster;
-        for member in self.members.values().filter(|member| member.peer.protocol >= V13) {
+        for member in self.members.values() {
             if has_changed || !member.is_welcomed {
                 member.peer.outbox.push(&FromCoordinator::Roster(roster.clone()));
             }
@@ -58,9 +57,8 @@ impl State {
 
     /// The hosts of a version that can borrow a shard.
     fn borrowers(&self, type_name: &str, version: u32) -> Vec<NodeId> {
-        let knows_loans = |node: &NodeId| self.members.get(node).is_some_and(|member| member.peer.protocol >= V13);
         let hosts = self.placement.hosts.iter().filter(|(_, host)| host.offered_version(type_name) == Some(version));
-        hosts.map(|(node, _)| *node).filter(knows_loans).collect()
+        hosts.map(|(node, _)| *node).filter(|node| self.members.contains_key(node)).collect()
     }
 
     /// Gives a drained shard to a host of the requested version. `None` if the request is malformed.

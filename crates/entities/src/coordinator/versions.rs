@@ -47,7 +47,7 @@ pub(crate) struct TypeVersions {
     /// The number of hosts when they last had one version.
     size: usize,
     hosts: BTreeMap<NodeId, KnownHost>,
-    /// The latest version that a borrowed shard has written. It follows the other fields, where protocol 12 ignores it.
+    /// The latest version that a borrowed shard has written. It follows the other fields, in rows since protocol 13.
     #[serde(skip)]
     borrowed: u32,
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use starling_core::protocol::{V11, V13};
 use starling_quorum::{TableError, TableWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -18,7 +17,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::admin::{AdminJob, BackupProgress};
 use super::post_office::read_inbox;
 use super::{Coordinator, Peer, State};
-use crate::environment::ConnectError;
 use crate::error::EntityError;
 use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
 use crate::ids::{KEY_BYTES_MAX, NAME_BYTES_MAX, shard_of};
@@ -220,11 +218,10 @@ impl Writer<'_> {
             queued.peer.has_batch.store(false, Ordering::SeqCst);
             queued.peer.outbox.push(&match pages.is_empty() {
                 true => FromCoordinator::BatchDone(done),
-                false if queued.peer.protocol >= V13 => {
+                false => {
                     let origins = pages.iter().flat_map(|page| &page.posts).map(|(_, post)| post.origin).collect();
                     FromCoordinator::MailBatchDoneWithOrigins(done, pages, origins)
                 }
-                false => FromCoordinator::MailBatchDone(done, pages),
             });
         }
         Some(())
@@ -285,24 +282,16 @@ impl Writer<'_> {
 /// Creates the table on first use, or returns the reason why the cluster cannot have one.
 async fn create_table(coordinator: &Coordinator) -> Option<Result<(), String>> {
     while !coordinator.quorum.ledger().has_table() {
-        let problem = match coordinator.node.environment.check_protocol(V11, Vec::new()).await {
-            Err(ConnectError::Unsupported(reason)) => return Some(Err(reason)),
-            Err(ConnectError::Unavailable(reason)) => reason,
-            Ok(()) => match coordinator.quorum.create_table(coordinator.raft_term).await {
-                // The first handlers may post.
-                Ok(()) => {
-                    coordinator.check_upgrade().await;
-                    break;
-                }
-                Err(TableError::NoStorage(node)) => {
-                    return Some(Err(format!(
-                        "node {node} may vote, and cannot store durable entities: give it a data directory and build it \
-                         with the feature `entities`, or start it in the role `worker` or `service`"
-                    )));
-                }
-                Err(TableError::NotLeader) => return None,
-                Err(error) => error.to_string(),
-            },
+        let problem = match coordinator.quorum.create_table(coordinator.raft_term).await {
+            Ok(()) => break,
+            Err(TableError::NoStorage(node)) => {
+                return Some(Err(format!(
+                    "node {node} may vote, and cannot store durable entities: give it a data directory and build it \
+                     with the feature `entities`, or start it in the role `worker` or `service`"
+                )));
+            }
+            Err(TableError::NotLeader) => return None,
+            Err(error) => error.to_string(),
         };
         tracing::warn!(problem, "the store of entities cannot be created yet");
         sleep(RETRY_INTERVAL).await;

@@ -187,7 +187,7 @@ impl Run {
 
     /// Commits a mark before an attempt that may not be the first. Fails if there have been too many.
     pub(super) async fn mark_attempt(&self) -> Result<(), EntityError> {
-        if !self.is_durable() || !self.node.session.is_upgraded() {
+        if !self.is_durable() {
             return Ok(());
         }
         {
@@ -218,7 +218,7 @@ impl Run {
             if change.state.is_some() || !change.posts.is_empty() || change.reminders != reminders_before {
                 self.apply(change, &mut pending);
                 let unfinished = EntityError::Interrupted("it was cancelled, or its node was lost".to_owned());
-                self.note_handled(&mut pending, &Err(Box::new(self.readable(unfinished))));
+                self.note_handled(&mut pending, &Err(Box::new(unfinished)));
                 self.has_committed.store(true, Ordering::Relaxed);
             }
         }
@@ -388,17 +388,17 @@ impl Run {
                 pending.is_dirty = true;
                 return error;
             }
-            Cause::Call(_) if !has_crashed => return self.readable(error),
+            Cause::Call(_) if !has_crashed => return error,
             Cause::Call(_) | Cause::Post { .. } => {}
         }
         tracing::error!(%entity, message_type = ?name, %error, "a message is set aside as a dead letter");
         pending.is_dirty = true;
-        if self.is_durable() && self.node.session.is_upgraded() {
+        if self.is_durable() {
             let (content, at_ms) = (self.dead_content(has_committed), self.node.now_ms());
             let letter = StoredDeadLetter { entity, content, reason: error.to_string(), at_ms };
             pending.add_mail(MailChange::SetAside(letter), self.ownership.type_name, &self.key);
         }
-        self.readable(error)
+        error
     }
 
     fn dead_content(&self, has_committed: bool) -> Content {
@@ -414,11 +414,6 @@ impl Run {
             }
             _ => Content::Discarded { name },
         }
-    }
-
-    /// The error in a form that all nodes can decode.
-    fn readable(&self, error: EntityError) -> EntityError {
-        if self.node.session.is_upgraded() { error } else { error.into_v11() }
     }
 }
 

@@ -50,7 +50,6 @@ async fn run(node: Arc<EntityNode>, peer: NodeId, outbox: Arc<Outbox>) {
             return outbox.close();
         }
     };
-    outbox.set_protocol(connection.protocol);
     let receive = async {
         loop {
             let frame = connection.stream.next().await?;

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, SinkExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
-use starling_core::ledger::Entry;
+use starling_core::protocol::LedgerEntry;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_entities::embed::{ConnectError, Connection, EntityService, Environment, RedbStorage, ServiceConfig};
 use starling_entities::{Entities, Registered};
@@ -54,7 +54,7 @@ impl Node {
         let config = QuorumConfig { table: Some(Arc::new(RedbStorage::in_memory())), ..QuorumConfig::new(LEADER) };
         let quorum = Quorum::start(config, Arc::new(port.clone())).await.unwrap();
         quorum.bootstrap().await.unwrap();
-        quorum.propose(Entry::Founded(Term::before_founding(1, 0))).await.unwrap();
+        quorum.propose(LedgerEntry::Founded(Term::before_founding(1, 0))).await.unwrap();
         Node::start(port, ServiceConfig { is_host: false, quorum: Some(quorum), ..ServiceConfig::new(Vec::new()) })
     }
 
@@ -154,9 +154,5 @@ impl Environment for Port {
 
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
         ready(self.open(LEADER, EntityService::serve_admin).map_err(ConnectError::Unavailable)).boxed()
-    }
-
-    fn check_protocol(&self, _: u32, _: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
-        ready(Ok(())).boxed()
     }
 }

@@ -11,7 +11,7 @@ use csv::ByteRecord;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{ENCODING_NAMES, Encoding, UnknownEncoding};
+use super::encoding::{ENCODING_NAMES, Encoding};
 use super::error::CsvError;
 use super::fields::{FieldSpan, Form, FoundRecord, Splitter};
 use super::marks::{BYTE_ORDER_MARK, Punctuation};
@@ -31,9 +31,8 @@ const TITLE_LINES_MAX: usize = 10;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 
-/// The dialect options that the user set. The encoding, delimiter, escape and decimal separator are detected if `None`.
+/// The dialect options that the user set. The delimiter, escape and decimal separator are detected if `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct DialectOptions {
     pub encoding: Option<Encoding>,
     pub delimiter: Option<u8>,
@@ -92,7 +91,6 @@ impl DialectOptions {
 
 /// A file's encoding and special characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Dialect {
     pub encoding: Encoding,
     pub marks: Punctuation,
@@ -128,7 +126,6 @@ impl SniffedColumns {
 }
 
 /// The result of inspecting a file.
-#[allow(clippy::exhaustive_structs)]
 pub struct InspectedFile {
     /// The sample: the start of the file, or all of it.
     pub first: Vec<u8>,
@@ -137,8 +134,7 @@ pub struct InspectedFile {
 }
 
 impl Dialect {
-    /// As [`sniff`](Dialect::sniff), but reads enough of `input` to include the first record. Invalid UTF-8 after the
-    /// header is not an error here, since the affected columns may not be projected.
+    /// As [`sniff`](Dialect::sniff), but reads enough of `input` to include the first record.
     pub fn sniff_reader(
         path: &str,
         input: &mut impl Read,
@@ -149,7 +145,7 @@ impl Dialect {
         loop {
             input.by_ref().take(sample_bytes - first.len() as u64).read_to_end(&mut first)?;
             let is_entire_file = (first.len() as u64) < sample_bytes;
-            let (dialect, column_info) = match Dialect::sniff_leniently(path, &first, is_entire_file, options) {
+            let (dialect, column_info) = match Dialect::sniff(path, &first, is_entire_file, options) {
                 Ok(sniffed) => sniffed,
                 Err(error) => return Ok(Err(error)),
             };
@@ -160,25 +156,9 @@ impl Dialect {
         }
     }
 
-    /// As [`sniff`](Dialect::sniff), but falls back to UTF-8 if the encoding is unknown and the header is valid UTF-8.
-    fn sniff_leniently(
-        path: &str,
-        prefix: &[u8],
-        is_entire_file: bool,
-        options: &DialectOptions,
-    ) -> Result<(Dialect, SniffedColumns), CsvError> {
-        let error = match Dialect::sniff(path, prefix, is_entire_file, options) {
-            Err(error @ CsvError::NotUtf8 { .. }) if options.encoding.is_none() => error,
-            sniffed => return sniffed,
-        };
-        let options = DialectOptions { encoding: Some(Encoding::Utf8), ..options.clone() };
-        let (dialect, sniffed_columns) = Dialect::sniff(path, prefix, is_entire_file, &options)?;
-        let has_invalid_names = sniffed_columns.names.iter().any(|name| name.contains(char::REPLACEMENT_CHARACTER));
-        if has_invalid_names { Err(error) } else { Ok((dialect, sniffed_columns)) }
-    }
-
     /// Sniffs the dialect and columns of the file at `path` from `prefix`, its first bytes. `is_entire_file` is set if
-    /// they are the entire file. Options in `options` override detection.
+    /// they are the entire file. Options in `options` override detection. Invalid text after the header is not an
+    /// error here, since the affected columns may not be projected.
     pub fn sniff(
         path: &str,
         prefix: &[u8],
@@ -189,15 +169,13 @@ impl Dialect {
             let message = format!("the option encoding is {name:?}; it may be {ENCODING_NAMES}");
             return Err(CsvError::Row { path: path.to_owned(), line: 1, message });
         }
-        let encoding = match &options.encoding {
-            Some(encoding) => encoding.clone().with_byte_order(prefix),
-            None => Encoding::find(prefix, is_entire_file)
-                .map_err(|UnknownEncoding| undetected_encoding_error(path, prefix))?,
+        let (encoding, mark) = match Encoding::of_mark(prefix) {
+            Some((encoding, mark)) => (encoding, mark as u64),
+            None => (options.encoding.clone().unwrap_or_default(), 0),
         };
-        let mark = match (&encoding, encoding_rs::Encoding::for_bom(prefix)) {
-            (found, Some((bom_encoding, length))) if *found == Encoding::of(bom_encoding) => length as u64,
-            _ => 0,
-        };
+        if encoding == Encoding::Utf8 {
+            reject_binary_formats(path, prefix)?;
+        }
         let text = decode_sample(prefix, is_entire_file, &encoding);
         let marks = Punctuation { quote: options.quote, delimiter: options.delimiter.unwrap_or(b',') };
         let mut dialect = Dialect { encoding, marks, escape: options.escape, comment: options.comment, mark, head: 0 };
@@ -206,7 +184,8 @@ impl Dialect {
             delimiter = delimiter.or(Some(declared));
             dialect.head = length as u64;
         }
-        let text = text.get(dialect.head as usize..).unwrap_or_default();
+        let whole_text: &[u8] = &text;
+        let text = whole_text.get(dialect.head as usize..).unwrap_or_default();
         let separators = delimiter.map_or(SEPARATORS.to_vec(), |delimiter| vec![delimiter]);
         let mut best: Option<(RecordSample, TableCandidate)> = None;
         for separator in separators {
@@ -227,8 +206,16 @@ impl Dialect {
         });
         dialect.marks.delimiter = sample.separator;
         let sniffed_columns = sample.column_info(&table, options);
-        if options.has_header {
-            dialect.head += sample.lines.get(table.header).map_or(0, |header| header.start);
+        if let Some(header) = sample.lines.get(table.header) {
+            if options.has_header {
+                dialect.head += header.start;
+            }
+            if is_other_encoding(&header.fields, options.has_header) {
+                let (above, rest) = whole_text.split_at_checked(dialect.head as usize).unwrap_or((whole_text, &[]));
+                let line_ends = rest.iter().take_while(|byte| matches!(byte, b'\n' | b'\r'));
+                let lines_above = above.iter().chain(line_ends).filter(|byte| **byte == b'\n').count();
+                return Err(CsvError::NotUtf8 { path: path.to_owned(), line: lines_above as u64 + 1 });
+            }
         }
         if options.escape.is_none()
             && memmem::find(text, b"\\\"").is_some()
@@ -305,14 +292,21 @@ const BINARY_FORMATS: [(&[u8], &str); 6] = [
     (b"\xd0\xcf\x11\xe0", "the file is a workbook; save its table as CSV"),
 ];
 
-/// The error for a file with these first bytes, whose encoding cannot be detected.
-fn undetected_encoding_error(path: &str, prefix: &[u8]) -> CsvError {
-    if let Some((_, message)) = BINARY_FORMATS.iter().find(|(begin, _)| prefix.starts_with(begin)) {
-        return CsvError::Row { path: path.to_owned(), line: 1, message: (*message).to_owned() };
+/// Fails if a file begins with the magic bytes of a binary format, and is no text.
+fn reject_binary_formats(path: &str, prefix: &[u8]) -> Result<(), CsvError> {
+    match BINARY_FORMATS.iter().find(|(magic, _)| prefix.starts_with(magic)) {
+        Some((_, message)) if std::str::from_utf8(prefix).is_err() => {
+            Err(CsvError::Row { path: path.to_owned(), line: 1, message: (*message).to_owned() })
+        }
+        _ => Ok(()),
     }
-    let valid = std::str::from_utf8(prefix).map_or_else(|error| error.valid_up_to(), str::len);
-    let line = 1 + memchr::memchr_iter(b'\n', &prefix[..valid]).count() as u64;
-    CsvError::NotUtf8 { path: path.to_owned(), line }
+}
+
+/// True if the first record of a file shows that the file is not in the encoding in which it was read.
+fn is_other_encoding(record: &ByteRecord, is_header: bool) -> bool {
+    // UTF-16 without a mark may be valid UTF-8, but one of its first two bytes is zero.
+    let has_zero = record.as_slice().iter().take(2).any(|byte| *byte == 0);
+    has_zero || is_header && record.iter().any(|name| std::str::from_utf8(name).is_err())
 }
 
 /// Decodes the sample to UTF-8, without the byte-order mark.
@@ -580,7 +574,21 @@ mod tests {
             |prefix: &[u8]| Dialect::sniff("a.csv", prefix, true, &DialectOptions::default()).unwrap_err().to_string();
         assert!(error(b"\x1f\x8b\x08\0\0\0\0\0\0\xff\x4b\x04").contains("option compression=gzip"));
         assert!(error(b"PK\x03\x04\x14\0\x06\0\x08\0\0\0!\0\xff").contains("the file is a workbook or an archive"));
-        assert!(error(b"a,b\n1,\xa3\xf3d\x9f\n").contains("a.csv, line 2: the text is not UTF-8"));
+    }
+
+    #[test]
+    fn a_header_in_another_encoding_is_an_error_with_its_line() {
+        let sniff = |prefix: &[u8], encoding: Option<&str>| {
+            let options = DialectOptions { encoding: encoding.and_then(Encoding::of_name), ..Default::default() };
+            Dialect::sniff("a.csv", prefix, true, &options).map(|(_, columns)| columns.names)
+        };
+        let czech = b"Report\n\nm\xecsto,n\nx,1\n";
+        assert!(matches!(sniff(czech, None), Err(CsvError::NotUtf8 { line: 3, .. })));
+        assert_eq!(sniff(czech, Some("windows-1250")).unwrap(), ["město", "n"]);
+        let unmarked = b"a\0,\0b\0\n\0";
+        assert!(matches!(sniff(unmarked, None), Err(CsvError::NotUtf8 { line: 1, .. })));
+        assert_eq!(sniff(unmarked, Some("utf-16le")).unwrap(), ["a", "b"]);
+        assert_eq!(sniff("\u{feff}město,n\n".as_bytes(), Some("windows-1250")).unwrap(), ["město", "n"]);
     }
 
     #[test]

@@ -4,7 +4,6 @@ use std::io;
 
 /// An error from reading a CSV file. Retrying with the same file gives the same error.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum CsvError {
     /// Reading failed.
     #[error("{path} cannot be read; make it readable under this path on every worker")]
@@ -157,7 +156,6 @@ impl CsvError {
 
 /// A record that does not end, does not fit the header, or cannot be read.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Malformed {
     /// The byte offset of the error in the file.
     pub offset: u64,
@@ -174,7 +172,6 @@ impl Malformed {
 
 /// Why a record is malformed.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum RecordFault {
     /// A quoted field is not closed before the end of the input.
     Unclosed,

@@ -10,7 +10,6 @@ use super::mask::{WINDOW, mask};
 
 /// The byte range of a projected field within its record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct FieldSpan {
     pub start: usize,
     pub end: usize,
@@ -19,7 +18,6 @@ pub struct FieldSpan {
 
 /// How a field is quoted, which determines the unescaping that it needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Form {
     /// No unescaping is needed.
     #[default]
@@ -32,7 +30,6 @@ pub enum Form {
 
 /// The result of searching a buffer for its first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FoundRecord {
     /// A record at `start..end` with this many fields. Empty lines and comments may precede it.
     Record { start: usize, end: usize, fields: usize },

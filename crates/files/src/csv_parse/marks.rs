@@ -7,7 +7,6 @@ pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The quote and delimiter characters of a dialect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Punctuation {
     /// The quote character, which is escaped by doubling.
     pub quote: u8,

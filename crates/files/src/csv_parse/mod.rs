@@ -1,6 +1,6 @@
 //! CSV parsing for bags and SQL tables: dialect sniffing and tokenizing.
 //!
-//! [`Dialect::sniff`] sniffs the encoding, the delimiter and any title lines from the start of a file. The user's
+//! [`Dialect::sniff`] sniffs the delimiter and any title lines from the start of a file. The user's
 //! options override detection. Ambiguous values are left unchanged: `1,200` is a string, unless other values in its
 //! column disambiguate the comma.
 
@@ -16,8 +16,7 @@ mod rows;
 mod values;
 
 pub use dialect::{Dialect, DialectOptions, InspectedFile, SNIFF_BYTES, SniffedColumns};
-pub use encoding::{ENCODING_NAMES, Transcoder};
-pub use encoding::{Encoding, NOT_UTF8, could_be_windows_1252, windows_1252_warning};
+pub use encoding::{ENCODING_NAMES, Encoding, NOT_UTF8, Transcoder};
 pub use error::CsvError;
 pub use error::{Malformed, RecordFault};
 pub use fields::{FieldSpan, Form, FoundRecord, Splitter, count_fields_trimmed, is_blank};

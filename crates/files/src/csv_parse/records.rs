@@ -33,7 +33,6 @@ pub struct RecordBuffer {
 
 /// The result of [`RecordBuffer::advance`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum NextRecord {
     /// A record with this many fields. `bytes` includes its line end, or a part of that.
     Record { bytes: Range<usize>, fields: usize },

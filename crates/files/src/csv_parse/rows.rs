@@ -16,7 +16,6 @@ use crate::scratch;
 
 /// The dialect of a file, and the mapping of the table's columns to the file's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct CsvLayout {
     pub dialect: Dialect,
     /// The number of fields in a record.

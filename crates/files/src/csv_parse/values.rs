@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 /// The meaning of a comma in a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum CommaRole {
     /// A decimal separator.
     Decimals,

@@ -8,7 +8,6 @@ use super::error::ReadError;
 
 /// The compression of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Compression {
     /// Inferred from the file extension: `.gz`, `.zst`, `.bz2`, `.xz`, or none.
     #[default]
@@ -103,7 +102,6 @@ impl Compression {
 
 /// Compresses everything that is written to it.
 #[doc(hidden)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Packer {
     Plain(Vec<u8>),
     Gzip(flate2::write::GzEncoder<Vec<u8>>),

@@ -6,7 +6,6 @@ use crate::csv_parse::CsvError;
 
 /// The reason why a bag's files cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ReadError {
     /// A file could not be found or read.
     #[error(transparent)]
@@ -72,10 +71,7 @@ pub enum ReadError {
         message: String,
     },
     /// This binary was built without a feature that the operation needs.
-    #[error(
-        "{what} needs the feature \"formats\" of starling, or \"{feature}\" of starling-collections, which this binary was built \
-         without"
-    )]
+    #[error("{what} needs the feature \"formats\" of starling, which this binary was built without")]
     NoFeature {
         /// The operation.
         what: String,

@@ -18,7 +18,6 @@ const LINE_SCAN_BYTES_MAX: u64 = 1 << 30;
 
 /// A file and its version at the time of listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum InputFile {
     /// A file on the worker's disk.
     Local(FileStamp),

@@ -26,7 +26,6 @@ enum ScanState {
 
 /// The result of scanning for the end of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ItemEnd {
     /// The item ends before this byte, which is a comma or closes the array.
     At(usize),

@@ -15,7 +15,6 @@ pub struct LineReader<R> {
 }
 
 /// The result of reading a line.
-#[allow(clippy::exhaustive_enums)]
 pub enum LineRead<'a> {
     /// A line's offset, and its bytes without the terminator.
     Whole(u64, &'a [u8]),

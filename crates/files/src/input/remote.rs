@@ -326,12 +326,17 @@ pub(crate) fn remove_below(url: &str) -> Result<(), ReadError> {
     let (store, directory) = (store_path.remote.store.clone(), store_path.path.clone());
     let removed = block_on_store(async move {
         let found = store.list(Some(&directory)).map_ok(|meta| meta.location).boxed();
-        store.delete_stream(found).try_for_each(|_| async { Ok(()) }).await
+        let mut deletions = store.delete_stream(found);
+        while let Some(deletion) = deletions.next().await {
+            match deletion {
+                // GCS and Azure answer so to a delete that is repeated.
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     })?;
-    match removed {
-        Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-        Err(error) => Err(store_path.to_error(&error)),
-    }
+    removed.map_err(|error| store_path.to_error(&error))
 }
 
 /// Lists the URLs of an object's siblings. The list is empty if the user may write to the directory but not list it.

@@ -30,7 +30,7 @@ use starling_client::{Cluster, CurrentNode};
 use starling_macros::task;
 use starling_runtime::task::{Call, ClientError};
 use starling_runtime::value::Data;
-use starling_runtime::whole_file::sync_directory;
+use starling_runtime::whole_file::{rename_through_links, sync_directory};
 
 pub use self::cleanup::{WriteCleanup, cleanup_problem, describe_new_files, with_note};
 pub use self::dropped::{UnsettledWrite, wait_for_dropped_writes};
@@ -42,7 +42,6 @@ const PRIORITY: i32 = 1000;
 
 /// An error from committing or cleaning up a write.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum WriteError {
     /// A file could not be renamed or removed.
     #[error("{path}: {source}")]
@@ -136,7 +135,12 @@ fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteErro
         }
         // `put_in_place` would sync each file and directory. These files are synced already, and each directory needs
         // it only once.
-        match fs::rename(from, to) {
+        let renamed = if are_new || from == to {
+            fs::rename(from, to)
+        } else {
+            rename_through_links(Path::new(from), Path::new(to))
+        };
+        match renamed {
             Ok(()) => {
                 directories.extend(Path::new(to).parent());
             }

@@ -22,13 +22,12 @@ use super::{ByNode, RunningWrite, WriteError, WriteRegistry, remove_files, run_o
 
 /// A node that has old files, and one that has written new files with their paths.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(clippy::exhaustive_structs)]
 pub struct NodePair {
     pub node: String,
     pub writer: String,
 }
 
-/// The pairs that turn out to share a directory, whose path ends with a slash. All nodes must speak protocol 15. The
+/// The pairs that turn out to share a directory, whose path ends with a slash. The
 /// cleanup of the write removes the markers.
 pub async fn find_shared_disks(
     cluster: &Cluster,

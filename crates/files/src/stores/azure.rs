@@ -19,6 +19,7 @@ use super::credential_sources::{ask_package, connector};
 use super::credentials::{CredentialError, Credentials, RenewingProvider, is_header_safe};
 use super::factory::{CreateStoreError, Remote, metadata_retries, store_retries};
 use super::ranges::StoreKind;
+use super::single_deletes::{DeleteTarget, SharedConnector};
 use super::storage_options::{AZURE_ANY_ACCOUNT, CREDENTIAL_OBJECT};
 use super::variables::Variables;
 
@@ -79,10 +80,13 @@ pub(super) fn azure(scheme: &str, authority: &str, mut variables: Variables) -> 
     if let Some(provider) = provider.clone() {
         builder = builder.with_credentials(provider);
     }
-    let builder = builder
-        .with_endpoint(endpoint.clone())
-        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Azure(provider) })
-        .with_retry(store_retries());
+    let connector =
+        SharedConnector::new(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Azure(provider) });
+    let builder =
+        builder.with_endpoint(endpoint.clone()).with_http_connector(connector.clone()).with_retry(store_retries());
+    // The emulator has the batch API, at an endpoint of its own.
+    let may_lack_batches =
+        !matches!(credentials, Some("AZURE_SKIP_SIGNATURE" | ANON)) && !variables.is_true("AZURE_STORAGE_USE_EMULATOR");
     let credentials = match credentials {
         Some(name) => format!("access is by {name}"),
         None => "the machine's managed identity or a login is used: set AZURE_STORAGE_ACCOUNT_KEY, \
@@ -90,10 +94,17 @@ pub(super) fn azure(scheme: &str, authority: &str, mut variables: Variables) -> 
             .to_owned(),
     };
     let store = builder.build().map_err(|error| CreateStoreError::Environment(format!("{error}; {credentials}")))?;
+    let container_url = format!("{endpoint}/{}", address.container);
+    let target = DeleteTarget::Azure {
+        credentials: Arc::clone(store.credentials()),
+        account: account.to_owned(),
+        container_url,
+    };
+    let single_deletes = connector.single_deletes(target).filter(|_| may_lack_batches);
     let (origin, endpoint) = (variables.origin(), crate::paths::shown_url(&endpoint));
     let remedy =
         format!("{scheme}://{authority} is accessed with {origin}; here the server is {endpoint}, and {credentials}");
-    Remote::for_bucket(store, StoreKind::Container, "Azure", &remedy)
+    Remote::for_bucket(store, StoreKind::Container, "Azure", &remedy, single_deletes)
 }
 
 /// A builder with the settings of these variables. Of several variables for one setting, the first in its list counts.

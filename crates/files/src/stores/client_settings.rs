@@ -10,7 +10,8 @@ use starling_client::{Cluster, CurrentNode, SecretRef};
 
 use super::cloud::Cloud;
 use super::connection::io_runtime;
-use super::storage_options::{StorageOptions, apply, read_fsspec_config};
+use super::s3::{CUSTOMER_KEY, ENCRYPTION};
+use super::storage_options::{StorageOptions, apply, read_fsspec_config, refuse_ignored_encryption};
 use super::variables::{CLIENT_SETTINGS, Variables, environment, is_store_variable};
 
 /// What a program has to say about stores at the time of a query. There is no `Debug`, since it is secret.
@@ -65,6 +66,7 @@ impl ClientEnvironment {
                 unsupported.join(", ")
             ));
         }
+        refuse_ignored_encryption(&apply(cloud, &overrides.fsspec, &mut Variables::new(&[])))?;
         if overrides.is_empty() {
             return Ok(location.to_owned());
         }
@@ -81,7 +83,12 @@ impl ClientEnvironment {
         let replaces_identity = names.clone().any(|name| is_changed(name) && cloud.is_identity_variable(name));
         // A new identity comes with its region and endpoint. Paths in the client's home may not exist elsewhere.
         let names = names.filter(|name| is_changed(name) || replaces_identity && *name != "HOME");
-        let variables = names.map(|name| (name.to_owned(), current.get(name).unwrap_or_default().to_owned())).collect();
+        let mut variables: BTreeMap<String, String> =
+            names.map(|name| (name.to_owned(), current.get(name).unwrap_or_default().to_owned())).collect();
+        // Workers of protocol 15 ignore a customer's key unless the kind of encryption asks for one.
+        if variables.get(CUSTOMER_KEY).is_some_and(|key| !key.is_empty()) {
+            variables.insert(ENCRYPTION.to_owned(), current.get(ENCRYPTION).unwrap_or("sse-c").to_owned());
+        }
 
         let mut fsspec = read_fsspec_config(cloud, &current);
         fsspec.extend(
@@ -120,7 +127,9 @@ pub(super) fn resolve(
     }
     options.extend(overrides.fsspec);
     options.extend(overrides.options);
-    for name in apply(cloud, &options, &mut variables) {
+    let unsupported = apply(cloud, &options, &mut variables);
+    refuse_ignored_encryption(&unsupported)?;
+    for name in unsupported {
         tracing::warn!("fsspec's configuration has {name}, which the engine does not support, and ignores");
     }
     variables.set(CLIENT_SETTINGS, reference.map(|_| "true"));
@@ -155,6 +164,13 @@ mod tests {
         let client = ClientEnvironment { variables: current.into_iter().collect(), fsspec: BTreeMap::new() };
         let overrides = client.overrides(Cloud::S3, &StorageOptions::new(), &Variables::new(&initial));
         overrides.variables.iter().map(|(name, value)| format!("{name}={value}")).collect()
+    }
+
+    #[test]
+    fn a_customers_key_is_sent_with_its_kind_of_encryption() {
+        let key = (CUSTOMER_KEY, "k");
+        assert_eq!(overrides(&[], &[key]), ["AWS_SERVER_SIDE_ENCRYPTION=sse-c", "AWS_SSE_CUSTOMER_KEY_BASE64=k"]);
+        assert_eq!(overrides(&[key], &[]), ["AWS_SSE_CUSTOMER_KEY_BASE64="]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use super::gcs::gcs;
 use super::hdfs::hdfs;
 use super::ranges::{RangedStore, StoreKind};
 use super::s3::s3;
+use super::single_deletes::SingleDeletes;
 use crate::paths::{is_azure, split_scheme};
 
 /// The number of retries if a server does not answer. The last one comes after about ten seconds.
@@ -25,7 +26,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An object store, with the hints for its error messages.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Remote {
     pub store: Arc<RangedStore>,
     /// The name of the service in errors of tables.
@@ -43,14 +43,16 @@ impl Remote {
         kind: StoreKind,
         name: &'static str,
         remedy: &str,
+        single_deletes: Option<SingleDeletes>,
     ) -> Result<Remote, CreateStoreError> {
-        Ok(Remote { store: remote(store, kind)?, name, remedy: remedy.into(), list_hint: remedy.into() })
+        let single_deletes = single_deletes.map(Arc::new);
+        let store = RangedStore { store: Arc::new(store), runtime: io_runtime()?, service: kind, single_deletes };
+        Ok(Remote { store: Arc::new(store), name, remedy: remedy.into(), list_hint: remedy.into() })
     }
 }
 
 /// An error from creating a store.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum CreateStoreError {
     /// No store has URLs of this scheme.
     #[error("only paths and URLs with http://, https://, s3://, s3a://, gs://, az://, abfss:// and hdfs:// are known")]
@@ -95,7 +97,7 @@ pub fn is_writable(scheme: &str) -> bool {
 }
 
 pub(super) fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<RangedStore>> {
-    Ok(Arc::new(RangedStore { store: Arc::new(store), runtime: io_runtime()?, service }))
+    Ok(Arc::new(RangedStore { store: Arc::new(store), runtime: io_runtime()?, service, single_deletes: None }))
 }
 
 fn retries(max_retries: usize) -> RetryConfig {

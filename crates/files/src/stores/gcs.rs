@@ -64,7 +64,7 @@ pub(super) fn gcs(bucket: &str, mut variables: Variables) -> Result<Remote, Crea
         .with_credentials(provider)
         .with_retry(store_retries());
     let store = builder.build().map_err(|error| CreateStoreError::Environment(format!("{error}; {credentials}")))?;
-    Remote::for_bucket(store, StoreKind::Bucket, "GCS", &remedy)
+    Remote::for_bucket(store, StoreKind::Bucket, "GCS", &remedy, None)
 }
 
 /// Where the credentials come from. There is no `Debug`, since they are secret.

@@ -7,6 +7,7 @@
 //! - `ranges` reads files with bounded range requests and one range of read-ahead. Each range is retried separately,
 //!   and all are pinned to one file version. Large writes are multipart uploads, which are aborted on failure.
 //! - `connection` runs HTTP on a dedicated runtime, with backpressure, an idle timeout, and backoff when throttled.
+//! - `single_deletes` deletes objects one by one where a server has no batch API.
 
 #[cfg(test)]
 mod access_tests;
@@ -32,6 +33,7 @@ mod s3;
 #[cfg(feature = "testing")]
 #[allow(clippy::unwrap_used)]
 pub mod server;
+mod single_deletes;
 mod storage_options;
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,7 @@ use super::azure::hide_signature;
 use super::connection::{AbortOnDrop, RequestOutcome, UNKNOWN_SIZE};
 use super::growing_parts::GrowingParts;
 use super::retry::PermanentError;
+use super::single_deletes::SingleDeletes;
 use super::upload::{self, GuardedUpload, StopSignal};
 
 /// The largest range of one request.
@@ -64,6 +65,8 @@ pub struct RangedStore {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) runtime: Handle,
     pub(super) service: StoreKind,
+    /// Set if `store` deletes in batches, which its server may not support.
+    pub(super) single_deletes: Option<Arc<SingleDeletes>>,
 }
 
 impl fmt::Display for RangedStore {
@@ -175,7 +178,11 @@ impl ObjectStore for RangedStore {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.store.delete_stream(locations).map_err(hide_signature).boxed()
+        let deletions = match &self.single_deletes {
+            Some(fallback) => Arc::clone(fallback).delete_stream(Arc::clone(&self.store), locations),
+            None => self.store.delete_stream(locations),
+        };
+        deletions.map_err(hide_signature).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {

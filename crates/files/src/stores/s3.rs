@@ -12,11 +12,14 @@ use super::connection::{Connector, StoreProtocol, io_runtime};
 use super::credentials::{RenewingProvider, is_header_safe};
 use super::factory::{CreateStoreError, Remote, store_retries};
 use super::ranges::StoreKind;
+use super::single_deletes::{DeleteTarget, SharedConnector};
 use super::storage_options::S3_VIRTUAL_HOST;
 use super::variables::Variables;
 
 const ENDPOINT: &[&str] = &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 const REGION: &[&str] = &["AWS_REGION", "AWS_DEFAULT_REGION"];
+pub(super) const CUSTOMER_KEY: &str = "AWS_SSE_CUSTOMER_KEY_BASE64";
+pub(super) const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
 
 pub(super) fn s3(bucket: &str, mut variables: Variables) -> Result<Remote, CreateStoreError> {
     let is_anonymous = variables.is_true("AWS_SKIP_SIGNATURE");
@@ -45,6 +48,7 @@ pub(super) fn s3(bucket: &str, mut variables: Variables) -> Result<Remote, Creat
         variables.set(ENDPOINT[0], endpoint.as_deref().map(|url| url.trim_end_matches('/')));
         variables.set("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", Some("true"));
     }
+    use_customer_key(&mut variables)?;
 
     let options = client_options(&variables).map_err(CreateStoreError::Environment)?;
     let mut builder = AmazonS3Builder::new().with_client_options(options);
@@ -52,20 +56,38 @@ pub(super) fn s3(bucket: &str, mut variables: Variables) -> Result<Remote, Creat
         builder = builder.with_config(key, value);
     }
     let region = region(&variables).to_owned();
+    let requester_pays = variables.is_true("AWS_REQUEST_PAYER");
     let credentials = RenewingProvider::new(aws_credentials::load, variables, io_runtime()?);
     let signer = S3Signer {
         credentials: Arc::clone(&credentials),
         configured_region: region.clone(),
         region: region.clone().into(),
     };
+    let connector =
+        SharedConnector::new(Connector { runtime: io_runtime()?, protocol: StoreProtocol::S3(Arc::new(signer)) });
     let store = builder
         .with_bucket_name(bucket)
-        .with_region(region)
+        .with_region(&region)
         .with_credentials(credentials)
-        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::S3(Arc::new(signer)) })
+        .with_http_connector(connector.clone())
         .with_retry(store_retries())
         .build()?;
-    Remote::for_bucket(store, StoreKind::Bucket, "S3", &remedy)
+    let target = DeleteTarget::S3 { store: store.clone(), region, requester_pays };
+    let single_deletes = connector.single_deletes(target).filter(|_| !is_anonymous);
+    Remote::for_bucket(store, StoreKind::Bucket, "S3", &remedy, single_deletes)
+}
+
+/// `object_store` ignores a customer's key unless the kind of encryption asks for one.
+fn use_customer_key(variables: &mut Variables) -> Result<(), CreateStoreError> {
+    if !variables.has(CUSTOMER_KEY) {
+        return Ok(());
+    }
+    if let Some(kind) = variables.get(ENCRYPTION).filter(|kind| *kind != "sse-c") {
+        let problem = format!("{CUSTOMER_KEY} is set, but the encryption is {kind}, which uses no such key: unset one");
+        return Err(CreateStoreError::Environment(problem));
+    }
+    variables.set(ENCRYPTION, Some("sse-c"));
+    Ok(())
 }
 
 /// Fills in unset variables from a profile.

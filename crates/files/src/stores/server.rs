@@ -65,7 +65,6 @@ pub enum Verdict {
 
 /// The behavior of a mock server: its capabilities and injected faults.
 #[derive(Clone, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ServerBehavior {
     /// The server ignores ranges and sends whole files.
     pub is_whole: bool,
@@ -84,7 +83,6 @@ pub struct ServerBehavior {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Tags {
     #[default]
     Strong,
@@ -138,6 +136,11 @@ impl ReceivedRequest {
     /// True if it deletes objects.
     pub fn deletes_objects(&self) -> bool {
         self.method == "DELETE" && !self.query.contains_key("uploadId") || self.query.contains_key("delete")
+    }
+
+    /// The value of a header, whose name must be in lower case.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).map(String::as_str)
     }
 
     /// The access key with which it is signed.

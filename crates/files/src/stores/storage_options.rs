@@ -77,6 +77,24 @@ pub(super) fn apply(cloud: Cloud, options: &StorageOptions, variables: &mut Vari
     unsupported
 }
 
+/// Fails if one of these unsupported options of fsspec's configuration concerns encryption. Ignoring it would store
+/// objects without the key that the user has chosen.
+pub(super) fn refuse_ignored_encryption(unsupported: &[String]) -> Result<(), String> {
+    let concerns_encryption = |name: &&str| {
+        let name = name.to_ascii_lowercase();
+        ["ssecustomer", "encryption", "kms", "cpk"].iter().any(|word| name.contains(word))
+    };
+    let names: Vec<&str> = unsupported.iter().map(String::as_str).filter(concerns_encryption).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "fsspec's configuration has {}, which the engine does not support: use dask.dataframe, or for a customer's \
+         key in S3 set AWS_SSE_CUSTOMER_KEY_BASE64 instead",
+        names.join(", ")
+    ))
+}
+
 /// The options that are not `null`, with names such as `client_kwargs.region_name` for those in groups.
 fn flatten<'a>(prefix: &str, options: &'a StorageOptions) -> Vec<(String, &'a Value)> {
     let entries = |(name, value): (&String, &'a Value)| match (format!("{prefix}{name}"), value) {

@@ -58,6 +58,45 @@ async fn a_read_that_stalls_is_sent_again_before_it_times_out() {
     assert_eq!(second.unwrap().unwrap(), "text");
 }
 
+#[tokio::test]
+async fn a_server_without_batch_deletes_gets_one_request_for_each_object() {
+    let server = Server::s3();
+    let names = ["a", "day=1/b c", "kept"];
+    for name in names {
+        server.put(&format!("/bucket/{name}"), "text");
+    }
+    server.intercept(|request| if request.method == "POST" { Verdict::Refuse } else { Verdict::Serve });
+    let store = bucket(&server);
+    let locations = futures::stream::iter([Path::from(names[0]), Path::from(names[1])]).map(Ok).boxed();
+    assert_eq!(store.delete_stream(locations).try_collect::<Vec<_>>().await.unwrap().len(), 2);
+    assert_eq!(server.paths(), ["/bucket/kept"]);
+
+    server.intercept(|_| Verdict::Refuse);
+    let error = store.delete(&Path::from("kept")).await.unwrap_err().to_string();
+    assert!(error.contains("Refused"), "{error}");
+}
+
+#[tokio::test]
+async fn a_customers_key_is_used_or_refused() {
+    let server = Server::s3();
+    let open_with = |variables: &[(&str, &str)]| {
+        let mut environment = environment(&server);
+        environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
+        open("s3", "bucket", &environment).map_err(|error| error.to_string())
+    };
+    let key = ("AWS_SSE_CUSTOMER_KEY_BASE64", "c2VjcmV0");
+    server.intercept(move |request| match request.header("x-amz-server-side-encryption-customer-key") {
+        Some(sent) if sent == key.1 => Verdict::Serve,
+        _ => Verdict::Refuse,
+    });
+    open_with(&[key]).unwrap().store.put(&Path::from("a"), "text".into()).await.unwrap();
+
+    let error = open_with(&[key, ("AWS_SERVER_SIDE_ENCRYPTION", "AES256")]).unwrap_err();
+    assert!(error.contains("uses no such key"), "{error}");
+    let error = open_with(&[("FSSPEC_S3", r#"{"s3_additional_kwargs": {"SSECustomerKey": "secret"}}"#)]).unwrap_err();
+    assert!(error.contains("SSECustomerKey") && !error.contains("secret"), "{error}");
+}
+
 #[test]
 fn creating_a_store_sends_no_request() {
     for (scheme, host, name, remedy) in [

@@ -36,7 +36,6 @@ pub struct Batches {
 
 /// One batch of an output, in memory or on disk.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum OutputBatch {
     InMemory(RecordBatch),
     /// In a scratch file of the node that made the batch.

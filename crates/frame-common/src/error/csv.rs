@@ -8,9 +8,10 @@ use starling_runtime::task::ClientError;
 use starling_bag::csv_files::CsvError;
 use starling_files::FilesError;
 
+use super::table::SkippedDataFiles;
+
 /// The reason why a CSV table cannot be opened or read. Nothing was changed; the same files give the same error.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum CsvTableError {
     /// A file cannot be read, or is not valid CSV.
     #[error(transparent)]
@@ -18,11 +19,14 @@ pub enum CsvTableError {
     /// The files are not where workers can read them.
     #[error(transparent)]
     Files(#[from] FilesError),
+    /// A directory has files that seem to belong to the table, but have another extension.
+    #[error(transparent)]
+    SkippedFiles(#[from] SkippedDataFiles),
     /// A string does not fit its column's type.
     #[error(
         "{path}, line {line}: {value:?} in column {column} is not of type {data_type}; {}give the column another type (option types), or \
          skip bad rows",
-        value_advice(.value)
+        value_advice(.value, .data_type)
     )]
     Value {
         /// The file.
@@ -46,12 +50,23 @@ pub enum CsvTableError {
         /// The column's name.
         column: String,
     },
-    /// Two files of a table have no column in common.
+    /// A quoted field holds lines that look like rows.
     #[error(
-        "{path} has other columns than {first}{}{}{}; read them as separate tables, or combine them nevertheless \
-         (option union_by_name)",
-        list_columns(" it lacks ", .missing), list_columns(" it adds ", .added),
-        if .missing.is_empty() && .added.is_empty() { ": their order differs" } else { "" }
+        "{path}, line {line}: a quote joins lines that look like rows into one field; if the quote is text, put its \
+         field in quotes and write it twice, or name another character (option quote); if the lines are one value, \
+         say so: option allow_merged_rows=true"
+    )]
+    MergedRows {
+        /// The file.
+        path: String,
+        /// The physical line on which the record starts, from 1.
+        line: u64,
+    },
+    /// Two files of a table have different columns.
+    #[error(
+        "{path} has other columns than {first}{}{}; read them as separate tables, or fill the missing columns with \
+         NULL: option union_by_name=true",
+        list_columns(" it lacks ", .missing), list_columns(" it adds ", .added)
     )]
     Columns {
         /// The file.
@@ -153,7 +168,13 @@ pub enum CsvTableError {
 }
 
 /// The advice for a string that is not a number: an option to read it as one, or as NULL.
-fn value_advice(value: &str) -> &'static str {
+fn value_advice(value: &str, data_type: &DataType) -> &'static str {
+    let unsigned = value.trim().trim_start_matches('-');
+    let is_digits = value.trim().bytes().all(|byte| byte.is_ascii_digit());
+    let is_padded = matches!(unsigned.as_bytes(), [b'0', b'0'..=b'9', ..]) && unsigned.parse::<f64>().is_ok();
+    if data_type.is_numeric() && (is_digits || is_padded) {
+        return "that type would not keep all its digits, so ";
+    }
     match value.bytes().any(|byte| byte.is_ascii_digit()) {
         true if value.contains([',', '.']) => {
             "set the decimal separator (option decimal) and the thousands separator (option thousands), "

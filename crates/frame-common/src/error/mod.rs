@@ -10,11 +10,10 @@ use starling_runtime::task::ClientError;
 
 pub use self::csv::CsvTableError;
 pub use self::rows::{RowsError, listed};
-pub use self::table::TableError;
+pub use self::table::{SkippedDataFiles, TableError};
 
 /// An error of a query. Nothing was changed, unless the query itself changes data.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum FrameError {
     /// DataFusion refused the query, or a task of it failed.
     #[error(transparent)]

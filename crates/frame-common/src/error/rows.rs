@@ -7,7 +7,6 @@ use starling_runtime::value::CodecError;
 
 /// An error of the conversion of a frame to rows, or of rows to a frame.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum RowsError {
     /// The frame has no such column.
     #[error("the frame has no column {column:?}; it has {}", listed(.columns))]

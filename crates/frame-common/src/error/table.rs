@@ -26,9 +26,22 @@ fn extension_advice(path: &str) -> String {
     }
 }
 
+/// Files that a table would leave out, although their names contain its extension.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{location} also holds {files}, whose rows would be missing, since the names do not end in the table's extension: \
+     rename them, read all files with a pattern and their format (--format, TableSource::format, STORED AS), or leave \
+     them out: option ignore_other_extensions=true"
+)]
+pub struct SkippedDataFiles {
+    /// The directory.
+    pub location: String,
+    /// The names of some of the files.
+    pub files: String,
+}
+
 /// The reason why files cannot be a table. Nothing was registered.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum TableError {
     /// No location was given.
     #[error("a table needs at least one file: give its path")]
@@ -82,6 +95,9 @@ pub enum TableError {
         /// The names of some of the files.
         files: String,
     },
+    /// The location has files that seem to belong to the table, but have another extension.
+    #[error(transparent)]
+    SkippedFiles(#[from] SkippedDataFiles),
     /// The file is an archive of other files.
     #[error("{path} is an archive: unpack it, and name the files that were in it")]
     Archive {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use datafusion::common::config::ConfigOptions;
@@ -43,6 +43,7 @@ use crate::codec;
 use crate::codec::file_scan::file_scan_config;
 use crate::files::MeshFiles;
 use crate::functions::node_context;
+use crate::notes::NoteScope;
 use crate::plan::explain::{self, QueryMetrics};
 use crate::plan::labels::{QueryTitle, stage_label};
 use crate::plan::node_macros::fixed_node_methods;
@@ -90,6 +91,8 @@ pub(crate) struct MeshExec {
     run: Mutex<Arc<MeshRun>>,
     /// The scope in which the plan was made. DataFusion polls some of its streams on tasks of their own.
     scope: SubmissionScope,
+    /// Likewise, the scope that gets the skipped rows.
+    notes: NoteScope,
 }
 
 /// One execution of the plan.
@@ -98,8 +101,8 @@ struct MeshRun {
     submitted: OnceCell<SubmittedStages>,
     /// True for each partition that was executed.
     executed: Mutex<Vec<bool>>,
-    /// True once the skipped rows were logged.
-    is_skipping_logged: AtomicBool,
+    /// Set once the metrics were collected, and the skipped rows reported.
+    reported: OnceCell<()>,
 }
 
 struct SubmittedStages {
@@ -112,15 +115,16 @@ struct SubmittedStages {
 }
 
 impl SubmittedStages {
-    /// Waits for the metrics of all stages, and puts them into `query_metrics`.
-    async fn collect_metrics(&self, query_metrics: &QueryMetrics) -> Result<SkippedRows> {
+    /// Waits for the metrics of all stages, puts them into `query_metrics`, and reports the skipped rows.
+    async fn collect_metrics(&self, query_metrics: &QueryMetrics, notes: &NoteScope) -> Result<()> {
         let mut skipped = SkippedRows::default();
         for (stage, metrics) in &self.metrics {
             let metrics = metrics.result().await.map_err(from_client_error)?;
             skipped.add(&metrics);
             query_metrics.set(*stage, metrics);
         }
-        Ok(skipped)
+        notes.skip_rows(skipped);
+        Ok(())
     }
 }
 
@@ -193,6 +197,7 @@ impl MeshExec {
             properties: Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative)),
             run: Mutex::default(),
             scope: SubmissionScope::current(),
+            notes: NoteScope::current(),
         })
     }
 
@@ -216,7 +221,7 @@ impl MeshExec {
     }
 
     /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the returned future
-    /// waits for the stages and logs the skipped rows.
+    /// waits for the stages and reports the skipped rows.
     pub(crate) async fn start(
         &self,
         options: &ConfigOptions,
@@ -224,15 +229,8 @@ impl MeshExec {
     ) -> Result<(Vec<Future<Parts>>, BoxFuture<'static, Result<()>>)> {
         let submitted = Submission { query, ..self.submission(options) }.submit().await?;
         let outputs = submitted.outputs.iter().filter_map(take_output).collect();
-        let metrics = Arc::clone(&self.statement.metrics);
-        let logging = async move {
-            let skipped = submitted.collect_metrics(&metrics).await?;
-            if !skipped.is_empty() {
-                skipped.log();
-            }
-            Ok(())
-        };
-        Ok((outputs, logging.boxed()))
+        let (metrics, notes) = (Arc::clone(&self.statement.metrics), self.notes.clone());
+        Ok((outputs, async move { submitted.collect_metrics(&metrics, &notes).await }.boxed()))
     }
 
     fn submission(&self, options: &ConfigOptions) -> Submission {
@@ -531,7 +529,7 @@ fn leaf_placement(files: &MeshFiles, leaf: &Arc<dyn ExecutionPlan>) -> Result<Op
 }
 
 /// True if a scan of the plan skips bad rows. Their number must be reported.
-fn skips_bad_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
+pub(crate) fn skips_bad_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.downcast_ref::<CsvScanExec>().is_some_and(CsvScanExec::skips_bad_rows)
         || file_scan_config(plan).is_some_and(|scan| JsonFileSource::skips_bad_rows(&*scan.file_source))
         || plan.children().into_iter().any(skips_bad_rows)
@@ -570,16 +568,13 @@ fn changed_settings(options: &ConfigOptions) -> Vec<(String, String)> {
 
 impl MeshRun {
     /// Submits the stages if that was not done yet, and waits for the batches of a partition.
-    async fn read(&self, submission: Submission, partition: usize) -> Result<Arc<Batches>> {
+    async fn read(&self, submission: Submission, partition: usize, notes: NoteScope) -> Result<Arc<Batches>> {
         let submitted = self.submitted.get_or_try_init(|| submission.submit()).await?;
         let output = submitted.outputs.get(partition);
         let output = output.and_then(take_output);
         let output = output.ok_or_else(|| DataFusionError::Internal("a partition was read twice".to_owned()))?;
         let parts = output.result().await.map_err(from_client_error)?;
-        let skipped = submitted.collect_metrics(&submission.statement.metrics).await?;
-        if !skipped.is_empty() && !self.is_skipping_logged.swap(true, Ordering::Relaxed) {
-            skipped.log();
-        }
+        self.reported.get_or_try_init(|| submitted.collect_metrics(&submission.statement.metrics, &notes)).await?;
         let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
         batches.ok_or_else(|| DataFusionError::Internal("a task output has no record batches".to_owned()))
     }
@@ -612,7 +607,8 @@ impl ExecutionPlan for MeshExec {
         let write = context.session_config().get_extension::<WriteTask>().map(|task| task.write);
         let query = context.session_config().get_extension::<QueryTitle>();
         let submission = Submission { write, query, ..self.submission(context.session_config().options()) };
-        let read = self.scope.clone().run(async move { run.read(submission, partition).await });
+        let notes = self.notes.clone();
+        let read = self.scope.clone().run(async move { run.read(submission, partition, notes).await });
         let batches = stream::once(read).map_ok(|batches| {
             stream::iter(Batches::iter_shared(batches).map(|batch| batch.map_err(DataFusionError::from)))
         });

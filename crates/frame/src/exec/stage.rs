@@ -28,6 +28,7 @@ use crate::functions::node_context;
 use crate::plan::low_memory::build_side::with_small_build_sides;
 use crate::plan::low_memory::merge_join::{is_out_of_memory, with_merge_joins};
 use crate::plan::stages::stage_body;
+use crate::read::bad_files::name_corrupt_file;
 use crate::read::named_casts::with_named_casts;
 use crate::read::parquet_adapter::with_row_selections;
 use crate::read::parquet_scan::with_filtered_scans;
@@ -168,12 +169,17 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, mode: Memory
         Arc::new(copy_context(context).with_session_config(config))
     });
     let context = write_context.as_ref().unwrap_or(context);
+    let plain_plan = Arc::clone(&plan);
     let plan = with_cancellation(&with_filtered_scans(with_named_casts(with_row_selections(plan)?)?)?)?;
     with_runtime(|runtime| {
         runtime.block_on(unless_cancelled(async {
             let outcome = drain_into_sink(&mut sink, &plan, context).await;
             // A file that changed during the run may have caused any other error.
-            final_check.run().await.and(outcome)
+            final_check.run().await?;
+            match outcome {
+                Ok(()) => Ok(()),
+                Err(error) => Err(Box::pin(name_corrupt_file(error, &plain_plan, context)).await),
+            }
         }))
     })??;
     let fingerprint = sink.fingerprint();

@@ -4,7 +4,6 @@ use datafusion::error::DataFusionError;
 
 /// The reason why a query cannot read its files. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum StoreError {
     /// The URL has an unknown scheme.
     #[error(

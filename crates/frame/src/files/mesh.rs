@@ -178,7 +178,9 @@ impl MeshFiles {
             let nodes = listing.name_of(nodes);
             if cache.warned.insert(format!("{} {nodes}", listing.path)) {
                 let (path, files) = (paths[0], paths.len());
-                tracing::warn!(path, files, lacking = nodes, "some nodes lack these files: only the others read them");
+                crate::notes::warn(format!(
+                    "some nodes lack files, which only the others read: {path} is missing on {nodes} (files in all: {files})"
+                ));
             }
         }
     }

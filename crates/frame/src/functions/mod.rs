@@ -1,8 +1,10 @@
 //! The function registry. Plans refer to functions by name, so every node's binary must contain them: DataFusion's
 //! built-in functions, Starling's, and linked UDFs.
 
+pub(crate) mod json;
 pub(crate) mod nan_to_null;
 pub(crate) mod pandas;
+mod try_dates;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +20,6 @@ use crate::functions::nan_to_null::nan_to_null_function;
 use crate::sql::chains::chain_function;
 
 /// Functions that [`functions!`](crate::functions) links into the binary.
-#[allow(clippy::exhaustive_structs)]
 pub struct LinkedFunctions(pub fn(&mut dyn FunctionRegistry) -> Result<()>);
 
 starling_runtime::task::inventory::collect!(LinkedFunctions);
@@ -30,7 +31,7 @@ pub(crate) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()>
     registry.register_udf(crate::semantics::array_has_function())?;
     registry.register_udf(chain_function())?;
     registry.register_udf(nan_to_null_function())?;
-    for function in pandas::pandas_functions() {
+    for function in pandas::pandas_functions().chain(json::json_functions()).chain(try_dates::try_date_functions()) {
         registry.register_udf(function)?;
     }
     registry.register_udf(crate::python::dask_partition_function())?;

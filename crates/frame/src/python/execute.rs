@@ -4,7 +4,7 @@
 //! rest of the plan is dropped by then, so that each input is released as soon as its readers are done.
 
 use std::collections::{BTreeSet, HashMap};
-use std::io::BufWriter;
+use std::io::{BufWriter, Write};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use starling_runtime::value::shared::SharedWriter;
 
 use super::convert::schema_stream;
 use super::layout::export_partitions;
+use super::notes::take_trailer;
 use super::request::Destination;
 use super::stability::Stability;
 use super::with_deep_stack;
@@ -59,8 +60,10 @@ pub(super) struct StoredResult {
     /// The column that assigns each row to a partition, if the client specified one.
     pub(super) partition_column: Option<String>,
     destination: Destination,
-    /// The schema with [`NULL_COLUMNS_KEY`], once the partitions are made.
-    schema_with_nulls: OnceLock<Bytes>,
+    /// The query's notes, which follow both its schema and its rows.
+    trailer: Bytes,
+    /// The schema and the trailer. Once the partitions are made, the schema may have [`NULL_COLUMNS_KEY`].
+    annotated_schema: OnceLock<Vec<u8>>,
 }
 
 impl StoredResult {
@@ -78,7 +81,7 @@ impl StoredResult {
             let mut schema = Arc::unwrap_or_clone(schema);
             schema.metadata.insert(NULL_COLUMNS_KEY.to_owned(), serde_json::json!(indices).to_string());
             let encoded = schema_stream(&schema)?.0;
-            self.schema_with_nulls.get_or_init(|| encoded);
+            self.annotated_schema.get_or_init(|| [&encoded[..], &self.trailer[..]].concat());
         }
         Ok(())
     }
@@ -86,11 +89,11 @@ impl StoredResult {
 
 impl StoredRows for StoredResult {
     fn schema(&self) -> &[u8] {
-        self.schema_with_nulls.get().unwrap_or(&self.schema)
+        self.annotated_schema.get_or_init(|| [&self.schema[..], &self.trailer[..]].concat())
     }
 
     fn fetch(&self) -> BoxFuture<'_, Result<Bytes, String>> {
-        with_deep_stack(collect(Arc::clone(&self.gather), &self.state).boxed()).boxed()
+        with_deep_stack(collect(Arc::clone(&self.gather), &self.state, || Ok(self.trailer.clone())).boxed()).boxed()
     }
 
     fn partitions(&self, layout: PartitionLayout) -> BoxFuture<'_, Result<Vec<Future<Value>>, String>> {
@@ -118,7 +121,7 @@ pub(super) async fn run_plan(
         let outputs = Arc::new(outputs);
         (scan_outputs(&plan, &outputs), outputs, Stability::of(&plan)?)
     } else {
-        return collect(plan, &state).await.map(QueryRows::Fetched);
+        return collect(plan, &state, take_trailer).await.map(QueryRows::Fetched);
     };
     let has_small_limit = gather.exists(|node| Ok(node.fetch().is_some_and(|rows| rows <= SMALL_LIMIT_MAX)))?;
     if destination == Destination::Workers || destination == Destination::BySize && !has_small_limit {
@@ -135,12 +138,13 @@ pub(super) async fn run_plan(
                 schema,
                 partition_column,
                 destination,
-                schema_with_nulls: OnceLock::new(),
+                trailer: take_trailer()?,
+                annotated_schema: OnceLock::new(),
             };
             return Ok(QueryRows::Stored(Arc::new(result)));
         }
     }
-    collect(gather, &state).await.map(QueryRows::Fetched)
+    collect(gather, &state, take_trailer).await.map(QueryRows::Fetched)
 }
 
 /// The stages of a plan that only gathers their outputs. `None` if the client does more, as for `COPY` and `EXPLAIN`.
@@ -176,8 +180,13 @@ pub(super) async fn wait_for_sizes(cluster: &Cluster, outputs: &[Future<Parts>])
     Ok(outputs.iter().map(|output| sizes.get(&output.task()).copied().unwrap_or(largest)).collect())
 }
 
-/// Runs a plan in the client, and returns its rows as an Arrow stream in shared memory.
-async fn collect(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Bytes> {
+/// Runs a plan in the client, and returns its rows as an Arrow stream in shared memory. `trailer` is called once the
+/// plan has ended, for the bytes that follow the stream.
+async fn collect(
+    plan: Arc<dyn ExecutionPlan>,
+    state: &SessionState,
+    trailer: impl FnOnce() -> Result<Bytes> + Send,
+) -> Result<Bytes> {
     let mut batches = execute_stream(plan, state.task_ctx())?;
     let mut shared_writer = SharedWriter::create()?;
     let mut writer = StreamWriter::try_new(BufWriter::new(&mut shared_writer), &batches.schema())?;
@@ -185,6 +194,7 @@ async fn collect(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<B
         writer.write(&batch?)?;
     }
     writer.finish()?;
-    drop(writer);
+    drop((writer, batches));
+    shared_writer.write_all(&trailer()?)?;
     Ok(shared_writer.finish()?)
 }

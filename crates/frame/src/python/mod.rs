@@ -13,6 +13,7 @@ mod execute;
 mod input_table;
 mod join_write;
 mod layout;
+mod notes;
 mod partition_file;
 mod partition_files;
 mod ranges;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::LogicalPlan;
-use futures::future::BoxFuture;
+use futures::future::{self, BoxFuture};
 use futures::{FutureExt, TryFutureExt};
 use starling_client::{Cluster, QueryHandler, QueryRows, SubmissionScope};
 use starling_files::paths::without_references;
@@ -46,6 +47,7 @@ pub(crate) use self::ranges::encode_sample;
 use self::request::QueryRequest;
 use crate::exec::inspection::outputs::wait_for_all;
 use crate::exec::mesh_exec::expect_large_inputs;
+use crate::notes::NoteScope;
 use crate::{FrameExt, recursion};
 
 inventory::submit! { QueryHandler(answer_query) }
@@ -62,9 +64,15 @@ fn answer_query(
     query: Bytes,
     inputs: Vec<Future<Value>>,
 ) -> BoxFuture<'static, Result<QueryRows, String>> {
+    let mut query: QueryRequest = match serde_json::from_slice(&query) {
+        Ok(query) => query,
+        Err(error) => {
+            return future::err(without_references(&format!("this release cannot read the query: {error}"))).boxed();
+        }
+    };
+    // The user has not written the queries of dask.dataframe, so their notes would only confuse.
+    let notes = if query.is_isolated { NoteScope::default() } else { NoteScope::collecting() };
     let answering = Box::pin(async move {
-        let mut query: QueryRequest =
-            serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
         let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
         if let Some(write) = query.join_write.take() {
             let planning = on_planner_thread(Box::pin(async move {
@@ -106,7 +114,7 @@ fn answer_query(
         }
         with_deep_stack(run_plan(cluster, state, plan, destination, partition_column).boxed()).await
     });
-    answering.map_err(|message| without_references(&message)).boxed()
+    notes.run(answering).map_err(|message| without_references(&message)).boxed()
 }
 
 /// True if the plan has a join, or a subquery that may become one.
@@ -121,7 +129,7 @@ fn may_join(plan: &LogicalPlan) -> Result<bool> {
 /// Runs `work` on a blocking thread, with enough stack for any statement. On a runtime thread, a long statement would
 /// delay the client's other requests and its keep-alives. Dropping the future cancels the work.
 async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T, String>>) -> Result<T, String> {
-    let work = SubmissionScope::current().run(work);
+    let work = SubmissionScope::current().run(NoteScope::current().run(work));
     let permit = PLANNER_PERMITS.acquire().await;
     let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {

@@ -131,10 +131,7 @@ impl QueryRequest {
         if let Some(python) = &self.python {
             PYTHON_INTERPRETER.get_or_init(|| python.clone());
         }
-        let storage = match &self.storage {
-            Some(request) => request.for_cluster(frames.cluster()).await?,
-            None => None,
-        };
+        let storage = self.storage.as_ref().and_then(|request| request.for_cluster(frames.cluster()));
         for (name, locations) in &self.tables {
             let locations = match self.storage.as_ref().zip(storage.as_ref()) {
                 Some((request, storage)) => request.attach(storage, name, locations),

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use datafusion::error::Result;
 use serde::Deserialize;
-use starling_client::{Cluster, SecretRef};
+use starling_client::Cluster;
 use starling_files::stores::{ClientEnvironment, StorageOptions};
-use starling_link::question::NotSpoken;
 
 use crate::read::tables::ClientStorage;
 
@@ -24,25 +23,13 @@ pub(super) struct StorageRequest {
 
 impl StorageRequest {
     /// `None` if the nodes' own settings apply.
-    pub(super) async fn for_cluster(&self, cluster: &Cluster) -> Result<Option<ClientStorage>, String> {
+    pub(super) fn for_cluster(&self, cluster: &Cluster) -> Option<ClientStorage> {
         let has_options = !self.options.is_empty() || !self.tables.is_empty();
         if !has_options && !self.environment.has_overrides() {
-            return Ok(None);
+            return None;
         }
-        match SecretRef::check_support(cluster).await {
-            Err(error @ NotSpoken::Earlier(..)) if has_options => {
-                Err(format!("storage_options cannot be used: {error}"))
-            }
-            Err(error @ NotSpoken::Earlier(..)) => {
-                tracing::warn!("nodes access stores with their own settings, and not with the client's: {error}");
-                Ok(None)
-            }
-            // A node that does not answer runs no tasks either.
-            Ok(()) | Err(NotSpoken::Unknown(..)) => {
-                let (environment, options) = (Arc::clone(&self.environment), self.options.clone());
-                Ok(Some(ClientStorage { cluster: cluster.downgrade(), environment, options }))
-            }
-        }
+        let (environment, options) = (Arc::clone(&self.environment), self.options.clone());
+        Some(ClientStorage { cluster: cluster.downgrade(), environment, options })
     }
 
     /// The locations of a table, with references to its settings.

@@ -1,5 +1,6 @@
 //! Tables over files (`tables`), and the readers of their formats.
 
+pub(crate) mod bad_files;
 pub mod csv;
 pub(crate) mod decompress;
 pub(crate) mod hive;

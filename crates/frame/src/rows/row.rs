@@ -35,7 +35,6 @@ pub struct Row {
 ///
 /// A cell has the exact value of the frame: nothing is rounded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Cell {
     /// A missing value.
     Null,
@@ -95,7 +94,6 @@ pub enum Cell {
 
 /// A unit of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Unit {
     /// Seconds.
     Second,
@@ -128,7 +126,6 @@ impl Unit {
 
 /// An error of [`Row::get`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(clippy::exhaustive_enums)]
 pub enum RowError {
     /// The row has no such column.
     #[error("the row has no column {column:?}; it has {}", listed(.columns))]

@@ -4,7 +4,7 @@
 //!  statement      ignored_clauses, using_joins, shared_ctes, unique_keys, overflow     only in `plan_statement`
 //!  relations      table_sample, shared_ctes
 //!  analyzer       aggregates, correlation, correlated_columns, timestamp_range, guarded_case, overflow,
-//!                 set_operations, shared_ctes, single_row, signed_zeros, orderings
+//!                 set_operations, shared_ctes, single_row, signed_zeros, orderings; before coercion: untyped_columns
 //!  optimizer      subqueries, unique_keys; around DataFusion's rules: simplifier, casts, signed_zeros, guarded_case,
 //!                 in_lists, negation, filter_pushdown, joins, single_row, row_index
 //!  physical plan  nan_statistics, orderings, limits, guarded_case, overflow
@@ -44,6 +44,7 @@ mod table_sample;
 mod tests;
 mod timestamp_range;
 mod unique_keys;
+mod untyped_columns;
 mod using_joins;
 
 use std::sync::Arc;
@@ -72,10 +73,12 @@ pub(crate) use opaque::{OpaqueExec, opaque_function};
 pub(crate) use orderings::SoundOrderings;
 pub(crate) use overflow::{CheckedOperator, GuardedArithmetic, with_checked_operators};
 pub(crate) use shared_ctes::compute_shared_ctes;
+pub(crate) use untyped_columns::check_untyped_columns;
 
 /// Adds the rules for logical plans to a session.
 pub(crate) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilder {
     optimizer::correct_rules(&mut session.optimizer().get_or_insert_default().rules);
+    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(untyped_columns::UntypedColumnCheck));
     session
         .with_relation_planners(vec![Arc::new(table_sample::TableSamples), Arc::new(shared_ctes::SharedUses)])
         .with_analyzer_rule(Arc::new(StandardSemantics))
@@ -111,6 +114,7 @@ impl AnalyzerRule for StandardSemantics {
         let rewritten = rewrite_bottom_up(plan, |node| {
             correlation::check_subquery(&node)?;
             aggregates::replace_builtins(node)?
+                .transform_data(aggregates::cast_blank_arguments)?
                 .transform_data(correlated_columns::name_operands)?
                 .transform_data(single_row::lift_aggregate_rows)?
                 .transform_data(|node| if wraps { Ok(Transformed::no(node)) } else { overflow::check_operators(node) })?

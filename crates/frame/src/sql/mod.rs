@@ -6,6 +6,7 @@
 
 pub(crate) mod chains;
 mod cte_expansion;
+mod json_operators;
 pub(crate) mod parameters;
 pub(crate) mod syntax_tree;
 
@@ -37,21 +38,29 @@ pub(crate) async fn plan_text_in(
 ) -> Result<DataFrame> {
     let levels_max = recursion::levels_max();
     let dialect = state.config_options().sql_parser.dialect;
-    let planning = Box::pin(async {
+    let parse = || -> Result<Statement> {
         let mut statement = state.sql_to_statement(sql, &dialect)?;
+        if sql.contains("->") {
+            json_operators::replace_by_calls(&mut statement)?;
+        }
+        Ok(statement)
+    };
+    let planning = Box::pin(async {
+        let mut statement = parse()?;
         let is_flattened = chains::flatten(&mut statement)?;
         recursion::check_statement(&mut statement, levels_max)?;
         cte_expansion::check_statement(&mut statement)?;
         let plan = match plan_statement(&state, statement, parameters).await {
             // In `SELECT a + b + c ... GROUP BY a + b`, flattening removes the grouping key as a subexpression.
             Err(error) if is_flattened => {
-                let mut original = state.sql_to_statement(sql, &dialect)?;
+                let mut original = parse()?;
                 recursion::check_statement(&mut original, levels_max).map_err(|_| error)?;
                 plan_statement(&state, original, parameters).await?
             }
             planned => planned?,
         };
         recursion::check_plan(&plan, levels_max)?;
+        semantics::check_untyped_columns(&plan)?;
         let plan = if is_flattened { chains::merge_unions(plan)? } else { plan };
         let plan = settings::normalize_statement(plan);
         let change = SettingChange::of(&plan);

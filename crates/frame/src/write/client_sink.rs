@@ -23,6 +23,7 @@ use starling_files::output_commit::{UnsettledWrite, wait_for_dropped_writes};
 use starling_files::stores::StopSignal;
 
 use super::file_sink_config;
+use super::replaced_partitions::ReplacedPartitions;
 use super::staging::{StagedDestination, StagedFile, StagedWrite, run_detached, stage};
 use super::take_back::{take_back, with_left_files};
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
@@ -41,6 +42,7 @@ pub(crate) fn with_staged_sinks(plan: Arc<dyn ExecutionPlan>, logical: &LogicalP
             (_, None) => return Ok(plan),
         }
     };
+    let is_partitioned = matches!(statement, LogicalPlan::Copy(copy) if !copy.partition_by.is_empty());
     let rewritten = plan.transform_down(|node| {
         if node.is::<MeshExec>() {
             return Ok(Transformed::new(node, false, TreeNodeRecursion::Jump));
@@ -48,7 +50,8 @@ pub(crate) fn with_staged_sinks(plan: Arc<dyn ExecutionPlan>, logical: &LogicalP
         let Some(exec) = node.downcast_ref::<DataSinkExec>().filter(|exec| writes_files(exec.sink())) else {
             return Ok(Transformed::no(node));
         };
-        let sink = Arc::new(StagingSink { original: exec.clone(), output: output.clone() });
+        let marks_names = is_partitioned && file_sink_config(exec.sink()).is_none();
+        let sink = Arc::new(StagingSink { original: exec.clone(), output: output.clone(), marks_names });
         let staged = DataSinkExec::new(Arc::clone(exec.input()), sink, exec.sort_order().clone());
         Ok(Transformed::new(Arc::new(staged) as Arc<dyn ExecutionPlan>, true, TreeNodeRecursion::Jump))
     });
@@ -67,6 +70,17 @@ struct StagingSink {
     original: DataSinkExec,
     /// The target of `COPY`. Only a file with this very path can replace an old one. All others have new names.
     output: Option<Path>,
+    /// Set for partitioned Arrow files, whose names would not show that Starling has written them.
+    marks_names: bool,
+}
+
+impl StagingSink {
+    fn record_partitions(&self, files: &[StagedFile], context: &TaskContext) -> Result<()> {
+        let replaced = context.session_config().get_extension::<ReplacedPartitions>();
+        let (Some(replaced), Some(output)) = (replaced, &self.output) else { return Ok(()) };
+        replaced
+            .record(files.iter().filter_map(|file| file.destination.location.as_ref().strip_prefix(output.as_ref())))
+    }
 }
 
 impl DisplayAs for StagingSink {
@@ -86,7 +100,13 @@ impl DataSink for StagingSink {
     }
 
     async fn write_all(&self, rows: SendableRecordBatchStream, context: &Arc<TaskContext>) -> Result<u64> {
-        let StagedWrite { rows, files } = stage(self.original.sink(), rows, context).await?;
+        let StagedWrite { rows, files } = stage(self.original.sink(), rows, context, self.marks_names).await?;
+        if let Err(error) = self.record_partitions(&files, context) {
+            for file in files {
+                file.abort().await;
+            }
+            return Err(error);
+        }
         let Some(first) = files.first().map(|file| &file.destination) else { return Ok(rows) };
         let session = context.session_config().get_extension::<MeshSession>();
         let mut unsettled = None;

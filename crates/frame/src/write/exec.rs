@@ -18,6 +18,7 @@ use futures::{TryStreamExt, stream};
 use starling_client::{Cluster, WeakCluster};
 use starling_runtime::task::ClientError;
 
+use super::replaced_partitions::ReplacedPartitions;
 use super::take_back::{remove, with_left_files};
 use super::{Target, WriteFilesExec, WriteTask, copy_context, write_error};
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
@@ -182,6 +183,9 @@ impl WriteRun {
         let outputs = outputs.collect::<Result<Vec<_>>>()?;
         let read = outputs.into_iter().map(|output| async { parse_written_files(output.try_collect().await?) });
         let files = try_join_all(read).await?;
+        if let Some(replaced) = context.session_config().get_extension::<ReplacedPartitions>() {
+            replaced.record(files.iter().flatten().map(|file| file.directory.as_str()))?;
+        }
 
         let mut renames: ByNode<(String, String)> = ByNode::new();
         for (partition, files) in files.iter().enumerate() {

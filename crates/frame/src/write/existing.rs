@@ -34,10 +34,12 @@ use starling_client::{Cluster, WeakCluster};
 use starling_lake::LakeFormat;
 use starling_macros::task;
 
-use super::with_config;
+use super::replaced_partitions::{ReplacedPartitions, has_layout};
+use super::{copy_context, with_config};
 use crate::exec::mesh_exec::MeshSession;
 use crate::exec::node;
 use crate::plan::node_macros::unary_node_methods;
+use crate::read::hive::PartitionPath;
 use crate::read::tables::{FileKind, TableFormat, enclosing_lake_format, is_hidden};
 use starling_files::output_commit::{ByNode, remove_all, wait_for_dropped_writes};
 use starling_files::stores::walk_folders;
@@ -61,6 +63,9 @@ pub enum ExistingFiles {
     Replace,
     /// The new files are added to the existing ones.
     Append,
+    /// The new files replace those that earlier writes left in the same partition directories. Partitions that get no
+    /// rows stay as they are. A write without partition columns fails.
+    ReplacePartitions,
 }
 
 impl FromStr for ExistingFiles {
@@ -70,8 +75,9 @@ impl FromStr for ExistingFiles {
         match text.trim().to_ascii_lowercase().as_str() {
             "refuse" => Ok(ExistingFiles::Refuse),
             "replace" => Ok(ExistingFiles::Replace),
+            "replace_partitions" => Ok(ExistingFiles::ReplacePartitions),
             "append" => Ok(ExistingFiles::Append),
-            _ => plan_err!("{OPTION} is {text}; it may be refuse, replace or append"),
+            _ => plan_err!("{OPTION} is {text}; it may be refuse, replace, replace_partitions or append"),
         }
     }
 }
@@ -103,13 +109,30 @@ impl WriteExt for DataFrame {
 
 /// The reason why a write is refused.
 #[derive(Debug, thiserror::Error)]
-enum TargetError {
+pub(super) enum TargetError {
     #[error(
         "{location} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
          the new ones. Replace them: OPTIONS ({OPTION} replace) in COPY, existing_files(ExistingFiles::Replace) \
          before write_{format}; or write to another directory; or add to them with INSERT INTO"
     )]
     Occupied { location: String, count: usize, format: TableFormat, first: String },
+    #[error(
+        "{location} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
+         the new ones. Replace only the partitions that get rows: OPTIONS ({OPTION} replace_partitions) in COPY, \
+         existing_files(ExistingFiles::ReplacePartitions) before write_{format}. The value replace deletes all other \
+         partitions too, and append keeps all files"
+    )]
+    OccupiedPartitions { location: String, count: usize, format: TableFormat, first: String },
+    #[error(
+        "{OPTION} replace_partitions needs partition columns: add PARTITIONED BY, or replace the whole directory with \
+         {OPTION} replace"
+    )]
+    Unpartitioned,
+    #[error(
+        "{path} would be read with the new files, but is not in a partition by exactly ({columns}): use the table's \
+         partition columns, or move the file away"
+    )]
+    OtherLayout { path: String, columns: String },
     #[error(
         "{path} would be read with the new files, and is not replaced because Starling did not write it: move it \
          away, or write to another directory"
@@ -164,6 +187,10 @@ pub(crate) struct ReplacedFiles {
     /// Objects in the store.
     objects: Vec<Path>,
     store: TargetStore,
+    /// The path of the target in its store.
+    directory: Path,
+    /// Set if only the files in partitions that get rows are removed.
+    partitions: Option<ReplacedPartitions>,
 }
 
 /// How the store of the target is accessed.
@@ -240,8 +267,13 @@ async fn files_to_replace(
 ) -> Result<Option<ReplacedFiles>> {
     let from_session = || session.config().get_extension::<ExistingFiles>().map(|existing| *existing);
     let existing = existing.or_else(from_session).unwrap_or_default();
+    let is_partitioned = !copy.partition_by.is_empty();
+    if existing == ExistingFiles::ReplacePartitions && !is_partitioned {
+        return Err(target_error(TargetError::Unpartitioned));
+    }
     let url = ListingTableUrl::parse(&copy.output_url)?;
     let is_file = match copy.options.get("single_file_output").map(|value| value.trim()) {
+        _ if is_partitioned => false,
         Some(value) => value == "true",
         None => !url.is_collection() && url.file_extension().is_some(),
     };
@@ -277,11 +309,16 @@ async fn files_to_replace(
         }
         _ => TargetStore::Client(session.runtime_env().object_store(&url)?),
     };
-    let mut replaced =
-        ReplacedFiles { cluster: mesh_session.cluster.clone(), files: ByNode::new(), objects: Vec::new(), store };
+    let mut replaced = ReplacedFiles {
+        cluster: mesh_session.cluster.clone(),
+        files: ByNode::new(),
+        objects: Vec::new(),
+        store,
+        directory: url.prefix().clone(),
+        partitions: None,
+    };
     let conflicts = |path: &Path| {
-        let relative_path = path.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default();
-        !is_hidden(relative_path, "")
+        !is_hidden(relative(path, url.prefix()), "")
             && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
     };
     if !is_local || is_client_write {
@@ -297,22 +334,48 @@ async fn files_to_replace(
     }
 
     let root = if is_local { "/".to_owned() } else { url.object_store().to_string() };
-    let objects = replaced.objects.iter().map(|path| format!("{root}{path}"));
-    let mut paths: Vec<String> = replaced.files.values().flatten().cloned().chain(objects).collect();
+    let mut paths = replaced.objects.clone();
+    for path in replaced.files.values().flatten() {
+        paths.push(Path::from_absolute_path(path)?);
+    }
     paths.sort_unstable();
     paths.dedup();
     let Some(first) = paths.first() else { return Ok(None) };
-    if existing == ExistingFiles::Refuse {
-        let location = copy.output_url.clone();
-        return Err(target_error(TargetError::Occupied { location, count: paths.len(), format, first: first.clone() }));
+    let shown = |path: &Path| format!("{root}{path}");
+    let mut foreign = paths.iter().filter(|path| !path.filename().is_some_and(is_generated_name));
+    match existing {
+        ExistingFiles::Refuse => {
+            let (location, count, first) = (copy.output_url.clone(), paths.len(), shown(first));
+            return Err(target_error(if is_partitioned {
+                TargetError::OccupiedPartitions { location, count, format, first }
+            } else {
+                TargetError::Occupied { location, count, format, first }
+            }));
+        }
+        ExistingFiles::ReplacePartitions => {
+            let directory = url.prefix();
+            if let Some(path) = paths.iter().find(|path| !has_layout(relative(path, directory), &copy.partition_by)) {
+                let columns = copy.partition_by.join(", ");
+                return Err(target_error(TargetError::OtherLayout { path: shown(path), columns }));
+            }
+            let foreign = foreign.map(|path| (PartitionPath::parse(relative(path, directory)), shown(path)));
+            replaced.partitions = Some(ReplacedPartitions::new(foreign.collect()));
+        }
+        ExistingFiles::Replace | ExistingFiles::Append => {
+            if let Some(path) = foreign.next() {
+                return Err(target_error(TargetError::Foreign { path: shown(path) }));
+            }
+        }
     }
-    match paths.iter().find(|path| !is_generated_name(path.rsplit('/').next().unwrap_or_default())) {
-        Some(path) => Err(target_error(TargetError::Foreign { path: path.clone() })),
-        None => Ok(Some(replaced)),
-    }
+    Ok(Some(replaced))
 }
 
-fn target_error(error: TargetError) -> DataFusionError {
+/// The path of a file below a directory.
+fn relative<'a>(path: &'a Path, directory: &Path) -> &'a str {
+    path.as_ref().strip_prefix(directory.as_ref()).unwrap_or_default().trim_start_matches('/')
+}
+
+pub(super) fn target_error(error: TargetError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
@@ -339,7 +402,7 @@ async fn list_on_nodes(
 const NAME_MARKER: &str = "part";
 
 /// True if a directory write generates such names: `part-00003-5f0c...9a.parquet` from a task, or
-/// `1wXb...Qe_3.part.parquet` from the client. The client's Arrow files have no mark.
+/// `1wXb...Qe_3.part.parquet` from the client. Its Arrow files have the mark only in partitions.
 fn is_generated_name(name: &str) -> bool {
     let (stem, extensions) = name.split_once('.').unwrap_or((name, ""));
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -349,6 +412,12 @@ fn is_generated_name(name: &str) -> bool {
     let (write_id, number) = stem.split_once('_').unwrap_or((stem, "0"));
     let is_marked = extensions.starts_with(&format!("{NAME_MARKER}.")) || extensions == "arrow" && stem.contains('_');
     is_marked && write_id.len() == 16 && write_id.bytes().all(|byte| byte.is_ascii_alphanumeric()) && is_digits(number)
+}
+
+/// The path of a file with the marker before its only extension.
+pub(super) fn with_name_marker(path: &str) -> String {
+    path.rsplit_once('.')
+        .map_or_else(|| path.to_owned(), |(stem, extension)| format!("{stem}.{NAME_MARKER}.{extension}"))
 }
 
 /// Marks the names of the files, if the client writes them.
@@ -367,7 +436,19 @@ fn mark_file_names(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan
 }
 
 impl ReplacedFiles {
-    async fn remove(self) -> Result<()> {
+    /// Forgets the files in partitions that have got no rows.
+    fn spare_other_partitions(&mut self) {
+        let Some(partitions) = &self.partitions else { return };
+        let is_replaced = |path: &Path| partitions.is_written(relative(path, &self.directory));
+        self.objects.retain(is_replaced);
+        self.files.retain(|_, paths| {
+            paths.retain(|path| Path::from_absolute_path(path).is_ok_and(|path| is_replaced(&path)));
+            !paths.is_empty()
+        });
+    }
+
+    async fn remove(mut self) -> Result<()> {
+        self.spare_other_partitions();
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
         if !self.files.is_empty() {
@@ -412,7 +493,8 @@ impl ReplaceExec {
 impl DisplayAs for ReplaceExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let files: BTreeSet<&String> = self.replaced.files.values().flatten().collect();
-        write!(f, "ReplaceExec: files={}", files.len() + self.replaced.objects.len())
+        let scope = if self.replaced.partitions.is_some() { ", only in written partitions" } else { "" };
+        write!(f, "ReplaceExec: files={}{scope}", files.len() + self.replaced.objects.len())
     }
 }
 
@@ -428,6 +510,13 @@ impl ExecutionPlan for ReplaceExec {
     unary_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let context = match &self.replaced.partitions {
+            Some(partitions) => {
+                let config = context.session_config().clone().with_extension(Arc::new(partitions.clone()));
+                Arc::new(copy_context(&context).with_session_config(config))
+            }
+            None => context,
+        };
         let written = self.input.execute(partition, context)?;
         let replaced = self.replaced.clone();
         // Return the row count only after the old files are removed.

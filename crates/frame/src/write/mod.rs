@@ -15,11 +15,12 @@ pub(crate) mod exec;
 pub(crate) mod existing;
 pub(crate) mod formulas;
 pub(crate) mod partitioned;
+mod replaced_partitions;
 mod staging;
 mod take_back;
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::array::{RecordBatch, StringArray, UInt64Array};
@@ -47,6 +48,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use serde::{Deserialize, Serialize};
 use starling_client::CurrentNode;
+use starling_runtime::whole_file::create_replacement;
 use url::Url;
 
 use self::partitioned::DirectoryStreams;
@@ -54,7 +56,7 @@ use self::staging::{StagedFile, StagedWrite, run_detached, stage};
 use crate::files::{FinalCheck, MeshFiles};
 use crate::plan::node_macros::unary_node_methods;
 use crate::read::json::{JsonRowsSink, as_json_sink};
-use crate::read::parquet_adapter::with_writable_intervals;
+use crate::read::parquet_adapter::with_writable_types;
 use starling_files::output_commit::{RunningWrite, TempFile, WriteError, WriteRegistry, temp_file_name};
 use starling_files::stores::StopSignal;
 
@@ -150,6 +152,17 @@ impl Target {
     /// The path on the disk of the file with this name.
     pub(crate) fn path_of(&self, name: &str) -> Result<String> {
         path_to_string(self.directory()?.join(name))
+    }
+
+    /// If the only file exists, creates the temporary file of this name with its permissions. The sink keeps them.
+    fn pass_on_permissions(&self, temp_name: &str) -> Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let path = self.path_of(file)?;
+        if Path::new(&path).is_file() {
+            let created = create_replacement(Path::new(&self.path_of(temp_name)?), Path::new(&path));
+            created.map_err(|source| write_error(WriteError::Io { path, source }))?;
+        }
+        Ok(())
     }
 
     /// The directory's path on the disk.
@@ -404,12 +417,13 @@ impl TaskFiles {
         let (name, temp_file) = if self.target.is_local() {
             let name = temp_file_name(self.task.write);
             let temp_file = TempFile::new(self.target.path_of(&name)?);
+            self.target.pass_on_permissions(&name)?;
             (name, Some(temp_file))
         } else {
             (directory.to_owned() + &self.target.name(self.task.write, self.task.partition as usize), None)
         };
         let (schema, rows) =
-            if self.sink.is::<ParquetSink>() { with_writable_intervals(schema, rows) } else { (schema, rows) };
+            if self.sink.is::<ParquetSink>() { with_writable_types(schema, rows) } else { (schema, rows) };
         let file = self.target.url_of(&name)?;
         let sink = with_config(&*self.sink, |config| {
             config.table_paths = vec![file];
@@ -423,7 +437,7 @@ impl TaskFiles {
             rows.schema(),
             rows.map(move |batch| if running.is_over() { Err(write_error(WriteError::Over)) } else { batch }),
         );
-        let StagedWrite { rows: count, files } = stage(&*sink, Box::pin(rows), &self.context).await?;
+        let StagedWrite { rows: count, files } = stage(&*sink, Box::pin(rows), &self.context, false).await?;
         for file in files {
             self.commit(file).await?;
         }

@@ -25,6 +25,7 @@ use starling_files::stores::{StopSignal, io_runtime};
 use url::Url;
 
 use super::copy_context;
+use super::existing::with_name_marker;
 
 /// The output of a sink that has succeeded. Dropping it leaves the store as it was.
 pub(super) struct StagedWrite {
@@ -32,15 +33,17 @@ pub(super) struct StagedWrite {
     pub(super) files: Vec<StagedFile>,
 }
 
-/// Runs a sink without changing any file.
+/// Runs a sink without changing any file. With `marks_names`, its files get the mark of generated names.
 pub(super) async fn stage(
     sink: &dyn DataSink,
     rows: SendableRecordBatchStream,
     context: &TaskContext,
+    marks_names: bool,
 ) -> Result<StagedWrite> {
     let staging = Arc::new(Mutex::new(Staging::default()));
     let mut runtime = RuntimeEnv::clone(&context.runtime_env());
-    let registry = StagingRegistry { stores: runtime.object_store_registry, staging: Arc::clone(&staging) };
+    let registry =
+        StagingRegistry { stores: runtime.object_store_registry, staging: Arc::clone(&staging), marks_names };
     runtime.object_store_registry = Arc::new(registry);
     let context = Arc::new(copy_context(context).with_runtime(Arc::new(runtime)));
     let outcome = sink.write_all(rows, &context).await;
@@ -141,6 +144,7 @@ fn record_error(staging: &Mutex<Staging>, error: &object_store::Error) {
 #[derive(Debug)]
 struct StagingRegistry {
     stores: Arc<dyn ObjectStoreRegistry>,
+    marks_names: bool,
     staging: Arc<Mutex<Staging>>,
 }
 
@@ -151,7 +155,12 @@ impl ObjectStoreRegistry for StagingRegistry {
 
     fn get_store(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
         let store = self.stores.get_store(url)?;
-        Ok(Arc::new(StagingStore { store, url: url.clone(), staging: Arc::clone(&self.staging) }))
+        Ok(Arc::new(StagingStore {
+            store,
+            url: url.clone(),
+            marks_names: self.marks_names,
+            staging: Arc::clone(&self.staging),
+        }))
     }
 }
 
@@ -160,12 +169,15 @@ impl ObjectStoreRegistry for StagingRegistry {
 struct StagingStore {
     store: Arc<dyn ObjectStore>,
     url: Url,
+    marks_names: bool,
     staging: Arc<Mutex<Staging>>,
 }
 
 impl StagingStore {
-    fn destination(&self, location: &Path) -> StagedDestination {
-        StagedDestination { store: Arc::clone(&self.store), store_url: self.url.clone(), location: location.clone() }
+    fn destination(&self, location: &Path) -> object_store::Result<StagedDestination> {
+        let location =
+            if self.marks_names { Path::parse(with_name_marker(location.as_ref()))? } else { location.clone() };
+        Ok(StagedDestination { store: Arc::clone(&self.store), store_url: self.url.clone(), location })
     }
 }
 
@@ -184,7 +196,7 @@ impl ObjectStore for StagingStore {
         options: PutOptions,
     ) -> object_store::Result<PutResult> {
         let content = StagedContent::Whole(payload, options);
-        self.staging.lock().files.push(StagedFile { destination: self.destination(location), content });
+        self.staging.lock().files.push(StagedFile { destination: self.destination(location)?, content });
         Ok(PutResult { e_tag: None, version: None })
     }
 
@@ -193,13 +205,10 @@ impl ObjectStore for StagingStore {
         location: &Path,
         options: PutMultipartOptions,
     ) -> object_store::Result<Box<dyn MultipartUpload>> {
-        let upload = self.store.put_multipart_opts(location, options).await;
+        let destination = self.destination(location)?;
+        let upload = self.store.put_multipart_opts(&destination.location, options).await;
         let upload = Some(upload.inspect_err(|error| record_error(&self.staging, error))?);
-        Ok(Box::new(StagingUpload {
-            upload,
-            destination: self.destination(location),
-            staging: Arc::clone(&self.staging),
-        }))
+        Ok(Box::new(StagingUpload { upload, destination, staging: Arc::clone(&self.staging) }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {

@@ -409,7 +409,7 @@ async fn files_of_an_earlier_write_are_refused_or_replaced_and_never_mixed() {
         format!("EXPLAIN COPY t TO '{}/' STORED AS csv OPTIONS (existing_files replace)", fixture.path("csv"));
     fixture.frames.sql(&explained).await.unwrap().collect().await.unwrap();
     let wrong = format!("COPY t TO '{}/' STORED AS csv OPTIONS (existing_files yes)", fixture.path("new"));
-    assert!(fails(&wrong).await.contains("it may be refuse, replace or append"));
+    assert!(fails(&wrong).await.contains("it may be refuse, replace, replace_partitions or append"));
 
     let frame = || async { fixture.frames.context().table("t").await.unwrap() };
     let directory = fixture.path("frame/");
@@ -436,6 +436,20 @@ async fn files_that_are_split_by_columns_are_replaced_too() {
     let rows =
         fixture.frames.sql("SELECT count(*) AS n, min(k) AS k FROM split").await.unwrap().to_string().await.unwrap();
     assert!(rows.contains("| 5 | 7 |"), "{rows}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frame_replaces_only_the_partitions_that_get_rows() {
+    let fixture = Fixture::new().await;
+    let directory = fixture.path("days/");
+    for rows in ["SELECT n, n % 2 AS day FROM t", "SELECT n, 1 AS day FROM t WHERE n < 5"] {
+        let frame = fixture.frames.sql(rows).await.unwrap().existing_files(ExistingFiles::ReplacePartitions);
+        let options = DataFrameWriteOptions::new().with_partition_by(vec!["day".to_owned()]);
+        frame.write_parquet(&directory, options, None).await.unwrap();
+    }
+    let counts = format!("SELECT count(*) FILTER (WHERE day = 0) AS a, count(*) AS b FROM '{directory}'");
+    let counts = fixture.frames.sql(&counts).await.unwrap().to_string().await.unwrap();
+    assert!(counts.contains("| 2000 | 2005 |"), "{counts}");
 }
 
 /// Stops a worker when all files but one are complete. Also deletes its files if `loses_disk` is set.

@@ -16,7 +16,6 @@ use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Scal
 
 /// The destination indices of a piece along one axis of the block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum AxisTarget {
     /// Consecutive indices, starting at this one.
     From(usize),
@@ -26,7 +25,6 @@ pub enum AxisTarget {
 
 /// A chunk and its destination in the block being assembled.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Piece {
     /// The elements.
     pub chunk: Chunk,

@@ -22,7 +22,6 @@ use crate::{DType, KernelError};
 
 /// The distribution of random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Distribution {
     /// Uniform on `[0, 1)`, in multiples of 2^-53.
     Uniform,
@@ -111,7 +110,6 @@ impl Distribution {
 /// A strided view of a random array. The element at `index` has the counter `start + sum(steps * index)`, with wrapping
 /// arithmetic.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Source {
     /// The seed.
     pub seed: u64,

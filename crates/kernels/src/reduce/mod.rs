@@ -21,7 +21,6 @@ pub(crate) use fold::{BlockReduction, FOLDED_ROWS, TileSpan};
 
 /// The aggregate function of a reduction.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Fold {
     /// The sum.
     Sum,
@@ -57,7 +56,6 @@ pub enum Fold {
 
 /// An aggregate function and its NaN policy.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Reduction {
     /// The aggregate function.
     pub fold: Fold,
@@ -68,7 +66,6 @@ pub struct Reduction {
 /// The partial result of a reduction. The chunks have the result's shape, with reduced axes of length 1 (`keepdims`).
 /// Their meaning depends on the reduction.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Partial(pub Vec<Chunk>);
 
 impl Reduction {

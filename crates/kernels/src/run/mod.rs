@@ -21,7 +21,6 @@ use crate::{Chunk, Dims, KernelError, Program, random};
 
 /// The position of a block in its array, and the array's shape.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Region {
     /// The first index of the block along each axis.
     pub starts: Dims,
@@ -31,7 +30,6 @@ pub struct Region {
 
 /// The elements of an input of a program.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Operand {
     /// Elements in memory, in the shape of the run. Broadcast axes have the stride 0.
     Chunk(Chunk),

@@ -8,7 +8,6 @@ use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind
 
 /// The operation of an inclusive scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Scan {
     /// The sum.
     Sum,

@@ -33,15 +33,6 @@ pub(super) fn select_snapshot(
     Ok((Some(Arc::clone(snapshot)), snapshot.schema(metadata)?))
 }
 
-/// True if later commits cannot change the choice.
-pub(super) fn is_final(metadata: &TableMetadata, as_of: &AsOf) -> bool {
-    match as_of {
-        AsOf::Latest => false,
-        AsOf::Version(name) => snapshot_by_id(metadata, name).is_some(),
-        AsOf::Timestamp(ms) => *ms <= metadata.last_updated_ms(),
-    }
-}
-
 fn snapshot_by_id<'a>(metadata: &'a TableMetadata, id: &str) -> Option<&'a SnapshotRef> {
     metadata.snapshot_by_id(id.parse().ok()?)
 }

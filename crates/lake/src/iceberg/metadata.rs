@@ -17,7 +17,7 @@ const FORMAT_VERSION_MAX: u64 = 3;
 
 /// A metadata file, parsed as untyped JSON.
 pub(super) struct MetadataFile {
-    pub(super) path: Path,
+    path: Path,
     json: Value,
 }
 
@@ -60,28 +60,8 @@ impl MetadataFile {
         )))
     }
 
-    pub(super) fn name(&self) -> &str {
+    fn name(&self) -> &str {
         self.path.filename().unwrap_or_default()
-    }
-
-    pub(super) fn updated_ms(&self) -> i64 {
-        self.json["last-updated-ms"].as_i64().unwrap_or_default()
-    }
-
-    pub(super) fn property(&self, name: &str) -> Option<&str> {
-        self.json["properties"][name].as_str()
-    }
-
-    /// False also if a file has no UUID, which version 1 allows.
-    pub(super) fn is_of_other_table(&self, other: &MetadataFile) -> bool {
-        let uuids = self.json["table-uuid"].as_str().zip(other.json["table-uuid"].as_str());
-        uuids.is_some_and(|(one, other)| !one.eq_ignore_ascii_case(other))
-    }
-
-    /// The file names in `metadata-log`, which lists the previous metadata files.
-    pub(super) fn logged_names(&self) -> impl Iterator<Item = &str> {
-        let entries = self.json["metadata-log"].as_array().into_iter().flatten();
-        entries.filter_map(|entry| entry["metadata-file"].as_str()?.rsplit('/').next())
     }
 
     pub(super) fn is_branch(&self, name: &str) -> bool {

@@ -1,4 +1,5 @@
-//! The Iceberg reader, built on iceberg-rust. It uses no catalog: the metadata file is given, or found in the folder.
+//! The Iceberg reader, built on iceberg-rust. It uses no catalog: the metadata file is given, or named by the folder's
+//! version hint.
 
 mod current;
 mod deletes;
@@ -25,7 +26,6 @@ use iceberg::scan::FileScanTask;
 use iceberg::spec::{self, DataFileFormat, SnapshotRef, Transform};
 use iceberg::table::{StaticTable, Table};
 
-use self::current::NewestMetadata;
 use self::filter::FilterColumns;
 use self::metadata::MetadataFile;
 use self::storage::TableStorage;
@@ -49,16 +49,11 @@ impl IcebergSnapshot {
     pub(crate) async fn open(folder: TableFolder, as_of: AsOf) -> Result<IcebergSnapshot, LakeError> {
         let metadata_file = folder.metadata_file.clone();
         let storage = TableStorage::new(folder)?;
-        if let Some(metadata_file) = metadata_file {
-            let file = MetadataFile::read_named(&storage, &metadata_file).await?;
-            return IcebergSnapshot::from_metadata_file(storage, &file, &as_of).await;
-        }
-        let newest = NewestMetadata::find(&storage).await?;
-        let snapshot = IcebergSnapshot::from_metadata_file(storage, &newest.file, &as_of).await?;
-        if !history::is_final(snapshot.table.metadata(), &as_of) {
-            newest.check_not_relocated(&snapshot.storage, &snapshot.table).await?;
-        }
-        Ok(snapshot)
+        let file = match metadata_file {
+            Some(metadata_file) => MetadataFile::read_named(&storage, &metadata_file).await?,
+            None => MetadataFile::read(&storage, current::find(&storage).await?).await?,
+        };
+        IcebergSnapshot::from_metadata_file(storage, &file, &as_of).await
     }
 
     async fn from_metadata_file(

@@ -48,20 +48,12 @@ impl TableStorage {
         TableStorage { manifest_lists: Arc::new(lists.collect()), ..self }
     }
 
-    pub(super) fn is_local(&self) -> bool {
-        self.folder.url.scheme() == "file"
-    }
-
     pub(super) fn log_folder(&self) -> Path {
         self.root.clone().join(LakeFormat::Iceberg.log_folder())
     }
 
     pub(super) fn store(&self) -> &dyn ObjectStore {
         &*self.folder.store
-    }
-
-    pub(super) fn root(&self) -> &Path {
-        &self.root
     }
 
     pub(super) fn file_io(&self) -> FileIO {

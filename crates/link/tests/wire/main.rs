@@ -1,7 +1,7 @@
 //! Checks the wire format of link messages against its golden file.
 
 use starling_core::wire::PROTOCOL_VERSION;
-use starling_core::{coordination, directory, ledger, protocol, registry};
+use starling_core::{coordination, directory, protocol, record, registry};
 use starling_testing::layouts::{assert_layouts, layout_of};
 
 #[test]
@@ -17,7 +17,7 @@ fn messages_keep_their_layouts() {
         layout_of::<starling_link::DashboardAddress>(),
         layout_of::<starling_runtime::mesh::AccessReport>(),
         layout_of::<starling_runtime::profile::ProfileTable>(),
-        // The envelopes contain the messages of protocol 10.
+        // The envelopes contain the base messages.
         layout_of::<protocol::ClientMessage>(),
         layout_of::<protocol::ClientReply>(),
         layout_of::<protocol::WorkerMessage>(),
@@ -27,7 +27,7 @@ fn messages_keep_their_layouts() {
         layout_of::<directory::FromNode>(),
         layout_of::<directory::ToNode>(),
         layout_of::<registry::Delta>(),
-        layout_of::<ledger::Entry>(),
+        layout_of::<record::Protocol10Entry>(),
         layout_of::<protocol::EntityOverview>(),
     ];
     assert_layouts("link", PROTOCOL_VERSION, layouts);

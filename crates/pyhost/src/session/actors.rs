@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use starling_client::Cluster;
-use starling_remote::{Actors, RemoteAddr};
+use starling_remote::{Actors, RemoteAddr, RemoteError};
 use starling_runtime::task::ClientError;
 use tokio::sync::mpsc;
 
@@ -32,6 +32,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const NOT_FOUND: &str = "has been missing for a minute: it was released or stopped, or its restart has failed";
 /// The time between two checks whether a missing actor was stopped.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// An actor without a name never restarts. It counts as lost once the directory has denied it for so long.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
+const LOST: &str = "has ended or lost its worker, and its state is lost: submit it again";
 const STOPPED: &str = "was stopped: start it again with start_actor";
 
 /// The queues of calls with their numbers, by the names of the actors.
@@ -171,8 +174,8 @@ async fn find(
     kept_as: Option<String>,
 ) -> Result<RemoteAddr<PythonActor>, &'static str> {
     tokio::select! {
-        address = wait_until_responsive(cluster.actors(), &name) => address.ok_or(NOT_FOUND),
-        Some(()) = OptionFuture::from(kept_as.map(|data_set| wait_for_stop(&cluster, data_set))) => Err(STOPPED),
+        address = wait_until_responsive(cluster.actors(), &name, kept_as.is_some()) => address,
+        Some(()) = OptionFuture::from(kept_as.clone().map(|data_set| wait_for_stop(&cluster, data_set))) => Err(STOPPED),
     }
 }
 
@@ -186,17 +189,25 @@ async fn wait_for_stop(cluster: &Cluster, data_set: String) {
 }
 
 /// Waits until an actor of this name responds. The directory may still list one that has stopped.
-async fn wait_until_responsive(actors: &Actors, name: &str) -> Option<RemoteAddr<PythonActor>> {
-    let deadline = Instant::now() + RESTART_TIMEOUT;
+async fn wait_until_responsive(
+    actors: &Actors,
+    name: &str,
+    may_restart: bool,
+) -> Result<RemoteAddr<PythonActor>, &'static str> {
+    let (deadline, mut denied_since) = (Instant::now() + RESTART_TIMEOUT, None);
     while Instant::now() < deadline {
-        if let Ok(address) = actors.lookup::<PythonActor>(name).await
-            && address.send(Ping).await == Ok(true)
-        {
-            return Some(address);
+        match actors.lookup::<PythonActor>(name).await {
+            Ok(address) if address.send(Ping).await == Ok(true) => return Ok(address),
+            Err(RemoteError::NotHeld { problem: None, .. }) if !may_restart => {
+                if denied_since.get_or_insert_with(Instant::now).elapsed() >= LOSS_TIMEOUT {
+                    return Err(LOST);
+                }
+            }
+            _ => denied_since = None,
         }
         tokio::time::sleep(LOOKUP_INTERVAL).await;
     }
-    None
+    Err(if may_restart { NOT_FOUND } else { LOST })
 }
 
 /// Sends the chunks of a large call. `None` if the actor is lost.

@@ -19,7 +19,7 @@ pub(super) async fn inspect(cluster: &Cluster, ids: Vec<String>, query: Value) -
     Ok(join_all(answers).await.into())
 }
 
-/// A worker has no answers if it has left, runs no Python, or is of the previous release.
+/// A worker has no answers if it has left or runs no Python.
 pub(super) async fn answers_of(cluster: &Cluster, node: Option<NodeId>, request: &Request) -> Value {
     let Some(node) = node else { return json!([]) };
     let Ok(Some(Answer::Returned { value, .. })) = ask(cluster, node, request).await else { return json!([]) };
@@ -41,11 +41,7 @@ pub(super) async fn restart_workers(
 
 async fn restart(cluster: &Cluster, node: Option<NodeId>) -> &'static str {
     let Some(node) = node else { return "removed" };
-    let mut answer = ask(cluster, node, &Request::KillAndRestart).await;
-    if matches!(answer, Ok(Some(Answer::Failed(_)) | None)) {
-        // A worker of the previous release lets its running tasks finish.
-        answer = ask(cluster, node, &Request::Restart).await;
-    }
+    let answer = ask(cluster, node, &Request::KillAndRestart).await;
     if matches!(answer, Ok(Some(_))) { "OK" } else { "removed" }
 }
 

@@ -41,6 +41,7 @@ use serde_json::json;
 use starling_client::Cluster;
 use starling_client::coordination::LockGuard;
 use starling_core::fixed::FixedMap;
+use starling_core::ids::JobId;
 use starling_core::spec::Requirements;
 use starling_runtime::task::{Call, Future};
 use tokio::runtime::Handle;
@@ -63,6 +64,8 @@ use self::task_stream::StreamState;
 use crate::error::HostError;
 use crate::frame::{Frame, Kind, SILENT, numbers};
 use crate::interpreter::{parse_handshake_version, requirements_of};
+use crate::origin;
+use crate::setup::SetupLog;
 use crate::slot::SharedFrameWriter;
 use crate::state::actor;
 use crate::task;
@@ -72,6 +75,8 @@ use crate::value::PyValue;
 pub(crate) struct Session {
     cluster: Mutex<Cluster>,
     location: ClientLocation,
+    /// `Some` for the client in a task's process.
+    origin: Mutex<Option<ParentOrigin>>,
     /// What all tasks of the client require: its version of Python.
     requirements: OnceLock<Arc<Requirements>>,
     budget: Arc<RetentionBudget>,
@@ -104,6 +109,14 @@ pub(crate) enum ClientLocation {
     WithWorkers,
     /// In a task, whose worker has no memory to spare.
     Task,
+}
+
+/// The [origin] of the task that submits subtasks.
+#[derive(Clone, Copy, Debug)]
+struct ParentOrigin {
+    job: JobId,
+    /// True if tasks of this origin depend on setup calls. Only then do subtasks need to carry it.
+    has_setup_calls: bool,
 }
 
 /// An output that the client needs.
@@ -171,6 +184,7 @@ impl Session {
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
             location,
+            origin: Mutex::default(),
             requirements: OnceLock::new(),
             budget: location.budget(),
             published: Mutex::default(),
@@ -197,6 +211,11 @@ impl Session {
     /// Sets the handle for later submissions, which carries the current task's priority.
     pub(crate) fn use_cluster(&self, cluster: Cluster) {
         *self.cluster.lock() = cluster;
+    }
+
+    /// Sets the origin of later submissions, which is that of the current task.
+    pub(crate) fn use_origin(&self, origin: Option<JobId>, setup: &SetupLog) {
+        *self.origin.lock() = origin.map(|job| ParentOrigin { job, has_setup_calls: setup.has_calls_for(job) });
     }
 
     /// Lets only workers with this version of Python run the client's tasks.
@@ -271,6 +290,10 @@ impl Session {
         let future = if options.is_input_set {
             scope.call(|| cluster.submit_input_set(&inputs))
         } else {
+            let value = match *self.origin.lock() {
+                Some(ParentOrigin { job, has_setup_calls: true }) => origin::attach(value, job),
+                _ => value,
+            };
             let call = match options.actor.clone() {
                 Some(name) => actor::call(value, inputs, name),
                 None => task::call(value, inputs, options.part()),

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::json;
 use starling_client::Cluster;
+use starling_core::ids::JobId;
 
 use super::replies::Failure;
 use super::workers::send_to_workers;
+use crate::origin;
 use crate::plugins::{Plugin, registry};
 use crate::requests::Request;
 use crate::value::PyValue;
@@ -26,10 +28,16 @@ pub(super) struct Registration {
 
 /// Registers a plugin. The last buffer of `calls` is the teardown call, and the rest is the setup call. Returns JSON
 /// with the id now registered under its name, and the current number of workers.
-pub(super) async fn register(cluster: &Cluster, options: Registration, mut calls: PyValue) -> Result<PyValue, Failure> {
+pub(super) async fn register(
+    cluster: &Cluster,
+    origin: JobId,
+    options: Registration,
+    mut calls: PyValue,
+) -> Result<PyValue, Failure> {
     let Registration { name, id, environment, needs_keys, idempotent } = options;
     let plugin = Plugin { name, id, environment, needs_keys, teardown: calls.split_off_last() };
-    let registered = registry::register(cluster, plugin, calls, idempotent, announce(cluster)).await;
+    let registered =
+        registry::register(cluster, plugin, origin::attach(calls, origin), idempotent, announce(cluster)).await;
     let id = registered.map_err(|error| Failure::other(error.to_string()))?;
     let workers = broadcast(cluster, &Request::PluginsChanged).await.map_err(Failure::other)?;
     Ok(PyValue::of(json!({"id": id, "workers": workers}).to_string().into()))

@@ -6,8 +6,6 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::{PartitionLayout, QueryHandler, QueryRows, StoredRows, SubmissionScope};
-#[cfg(feature = "frame")]
-use starling_frame as _;
 use starling_runtime::task::Future;
 use tokio::sync::OnceCell;
 

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use starling_client::PartitionLayout;
 use starling_client::coordination::LEASE_DEFAULT;
-use starling_client::{Cluster, PartitionLayout};
-use starling_core::protocol::{V12, V13, V15};
-use starling_link::question::check_every_node_speaks;
 use starling_runtime::task::Future;
 
 use super::coordination::SharedRequest;
@@ -72,9 +70,9 @@ pub(super) enum JsonRequest {
     Stalls { tasks: Vec<u64> },
     IsIdle,
     FinishingCalls,
+    UnneededCalls { is_closing: bool, ends_cluster: Option<bool> },
     StopCalls,
     ReadyTasks { worker: String, limit: usize },
-    HasInputSets,
     CountsSteps,
     SpeaksV13,
     SpeaksV15,
@@ -126,6 +124,9 @@ impl Session {
             }
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
             JsonRequest::FinishingCalls => self.finishing_calls().await,
+            JsonRequest::UnneededCalls { is_closing, ends_cluster } => {
+                self.unneeded_calls(is_closing, ends_cluster == Some(true)).await.map_err(to_message)
+            }
             JsonRequest::ReadyTasks { worker, limit } => {
                 Ok(self.count_ready_tasks(&worker, limit).await.map_err(to_message)?.into())
             }
@@ -133,11 +134,8 @@ impl Session {
                 cluster.stop_calls();
                 Ok(Value::Null)
             }
-            // Only the package of 03682169 asks this.
-            JsonRequest::HasInputSets => Ok(true.into()),
-            JsonRequest::CountsSteps => Ok(all_nodes_speak::<V12>(&cluster).await.into()),
-            JsonRequest::SpeaksV13 => Ok(all_nodes_speak::<V13>(&cluster).await.into()),
-            JsonRequest::SpeaksV15 => Ok(all_nodes_speak::<V15>(&cluster).await.into()),
+            // The package of 0.5.0 asks these, and stops fusing or batching tasks unless the answer is true.
+            JsonRequest::CountsSteps | JsonRequest::SpeaksV13 | JsonRequest::SpeaksV15 => Ok(true.into()),
             JsonRequest::Services => Ok(metrics::services(&cluster).await),
             JsonRequest::Metrics { workers } => Ok(metrics::worker_metrics(&cluster, workers).await),
             JsonRequest::Inspect { workers, query } => debugging::inspect(&cluster, workers, query).await,
@@ -279,15 +277,6 @@ impl Session {
     fn futures(&self, numbers: &[u64]) -> Result<Vec<Future<PyValue>>, String> {
         self.inputs(numbers).map(|(futures, _)| futures).map_err(|failure| failure.text)
     }
-}
-
-/// Asks the nodes until all of them have spoken the protocol once.
-pub(super) async fn all_nodes_speak<const PROTOCOL: u32>(cluster: &Cluster) -> bool {
-    #[derive(Default)]
-    struct Support<const PROTOCOL: u32>(tokio::sync::OnceCell<()>);
-
-    let check = || check_every_node_speaks(cluster.mesh(), Vec::new(), PROTOCOL);
-    cluster.extension(Support::<PROTOCOL>::default).0.get_or_try_init(check).await.is_ok()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_client::{Cluster, PythonHandler};
-use starling_core::ids::NodeId;
+use starling_core::ids::{JobId, NodeId};
 use starling_core::wire::WorkerInfo;
 use starling_runtime::mesh::MeshError;
 use starling_runtime::task::Future;
@@ -15,6 +15,7 @@ use super::{Session, plugins};
 use crate::error::HostError;
 use crate::frame::Frame;
 use crate::interpreter::python_of;
+use crate::origin;
 use crate::requests::{Answer, Request};
 use crate::setup::{BYTES_MAX, CALLS_MAX, SetUpCall};
 use crate::value::PyValue;
@@ -28,7 +29,8 @@ impl Session {
         let options::Request { options, inputs, value } =
             options::Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, inputs) = (self.cluster(), self.inputs(&inputs));
-        self.respond_with(frame.number, async move { run_on(&cluster, options?, value, inputs?.0).await });
+        let origin = self.origin.lock().map_or_else(|| cluster.job(), |parent| parent.job);
+        self.respond_with(frame.number, async move { run_on(&cluster, origin, options?, value, inputs?.0).await });
         Ok(())
     }
 
@@ -63,18 +65,19 @@ pub(super) async fn send_to_workers(cluster: &Cluster, workers: &[WorkerInfo], r
 
 async fn run_on(
     cluster: &Cluster,
+    origin: JobId,
     options: Options,
     call: PyValue,
     futures: Vec<Future<PyValue>>,
 ) -> Result<PyValue, Failure> {
     if let Some(plugin) = options.plugin {
-        return plugins::register(cluster, *plugin, call).await;
+        return plugins::register(cluster, origin, *plugin, call).await;
     }
     let mut inputs = Vec::with_capacity(futures.len());
     for future in futures {
         inputs.push(Arc::unwrap_or_clone(future.shared().await.map_err(|error| Failure::from(&error))?));
     }
-    let call = SetUpCall { call, inputs };
+    let call = SetUpCall { call: if options.sets_up { origin::attach(call, origin) } else { call }, inputs };
     let address = options.workers.first().ok_or_else(|| Failure::other("the call names no worker".to_owned()))?;
     let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
     let worker = workers

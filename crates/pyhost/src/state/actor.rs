@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use starling_client::CurrentNode;
 use starling_core::failure::FailureCause;
+use starling_core::ids::JobId;
 use starling_core::wire::PinKind;
 use starling_remote::RegisterError;
 use starling_runtime::executor::{is_cancelled, preparing};
@@ -19,6 +20,7 @@ use tokio::sync::mpsc;
 use super::mailbox::{Invocation, PythonActor, Reply};
 use super::{POLL_INTERVAL, PinnedOutput};
 use crate::error::HostError;
+use crate::origin;
 use crate::outcome::Outcome;
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::slot::Slot;
@@ -48,28 +50,34 @@ pub(crate) fn call(call: PyValue, inputs: Vec<Future<PyValue>>, name: String) ->
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     crate::inputs::share_received(args, 1);
     let (call, inputs, name) = (args.shared::<PyValue>(0)?, args.list_shared(1)?, args.owned(2)?);
-    let (node, slot, outcome) = construct(&call, &inputs).map_err(HostError::into_cause)?;
-    HostedActor::start(node, slot, name, outcome.into_result()?).map_err(HostError::into_cause)
+    let node = CurrentNode::get().ok_or_else(|| HostError::NoPython.into_cause())?;
+    let mut slot = prepare_process(&node).map_err(HostError::into_cause)?;
+    let origin = origin::of_current_task(&call);
+    if let Some(cause) = slot.setup_failure(origin) {
+        return Err(cause);
+    }
+    let handle = slot.run(&call, &inputs).map_err(HostError::into_cause)?.into_result()?;
+    slot.process().memory.expect(0);
+    HostedActor::start(node, slot, name, origin, handle).map_err(HostError::into_cause)
 }
 
-fn construct(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<(CurrentNode, Slot, Outcome), HostError> {
-    let node = CurrentNode::get().ok_or(HostError::NoPython)?;
-    let mut slot = PythonHost::get()?.acquire(&node, ProcessRequirement::Isolated)?;
+/// Starts a process, and runs the setup calls in it.
+fn prepare_process(node: &CurrentNode) -> Result<Slot, HostError> {
+    let mut slot = PythonHost::get()?.acquire(node, ProcessRequirement::Isolated)?;
     // The process no longer belongs to the pool.
     slot.process().retire();
     slot.run_setup_calls()?;
     if PythonHost::get()?.end_if_outdated(slot.process()) {
-        return construct(call, inputs);
+        return prepare_process(node);
     }
-    let outcome = slot.run(call, inputs)?;
-    slot.process().memory.expect(0);
-    Ok((node, slot, outcome))
+    Ok(slot)
 }
 
 /// A registered actor. Dropping this releases the name, and shuts the process down gracefully.
 struct HostedActor {
     node: CurrentNode,
     name: String,
+    origin: Option<JobId>,
     slot: Slot,
     calls: mpsc::Receiver<Invocation>,
     /// The calls in flight. If the process exits first, each yields its reply sender. The sender is dropped only after
@@ -79,10 +87,16 @@ struct HostedActor {
 
 impl HostedActor {
     /// Serves the actor in this process. Returns the output of its task.
-    fn start(node: CurrentNode, slot: Slot, name: String, handle: PyValue) -> Result<Value, HostError> {
+    fn start(
+        node: CurrentNode,
+        slot: Slot,
+        name: String,
+        origin: Option<JobId>,
+        handle: PyValue,
+    ) -> Result<Value, HostError> {
         let (mut pinned, output) = PinnedOutput::new(&node, PinKind::Handle, handle)?;
         let calls = preparing(|| register(&node, &name))?;
-        let mut actor = HostedActor { node, name, slot, calls, running: FuturesUnordered::new() };
+        let mut actor = HostedActor { node, name, origin, slot, calls, running: FuturesUnordered::new() };
         let runtime = Handle::current();
         std::thread::Builder::new().name("python-actor".to_owned()).spawn(move || {
             let _entered = runtime.enter();
@@ -128,8 +142,13 @@ impl HostedActor {
     }
 
     fn invoke(&mut self, call: &PyValue, reply: Reply) -> Result<(), Reply> {
-        let started = self.slot.out_of_band(&self.node, Slot::run_setup_calls).and_then(|()| self.slot.invoke(call));
-        let Ok(outcome) = started else { return Err(reply) };
+        let Ok(()) = self.slot.out_of_band(&self.node, Slot::run_setup_calls) else { return Err(reply) };
+        if let Some(cause) = self.slot.setup_failure(self.origin) {
+            // The caller may have gone.
+            let _ = reply.send(Err(cause));
+            return Ok(());
+        }
+        let Ok(outcome) = self.slot.invoke(call) else { return Err(reply) };
         self.running.push(Box::pin(async move {
             let Some(outcome) = outcome.await else { return Some(reply) };
             // The caller may have gone.

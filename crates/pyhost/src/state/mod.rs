@@ -1,7 +1,8 @@
 //! State that lives in Python processes: unpicklable results, and actors.
 //!
 //! Each is created by a task, whose output is a stub pinned to the worker. The state lives as long as the store
-//! holds the stub. If the state is lost first, the pin is released and the scheduler reruns the task.
+//! holds the stub. If the state is lost first, the pin is released and the scheduler reruns the task. The task of
+//! an actor without a name fails instead.
 
 pub(crate) mod actor;
 pub(crate) mod mailbox;

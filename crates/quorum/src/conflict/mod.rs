@@ -86,16 +86,8 @@ impl QuorumShared {
     /// Decides about a node's cluster, and returns whether this one may serve. `None` if the node does not answer.
     pub(crate) async fn compare_clusters(&self, stranger: NodeId) -> Option<bool> {
         let own = self.standing();
-        let mut answer = self.rpc.exchange(stranger, QuorumRequest::Standing(own)).await.ok()?;
-        if matches!(answer, QuorumAnswer::Refused(_)) {
-            // It speaks protocol 12.
-            answer = self.rpc.exchange(stranger, QuorumRequest::Summary(own.summary)).await.ok()?;
-        }
-        let theirs = match answer {
-            QuorumAnswer::Standing(theirs) => theirs,
-            QuorumAnswer::Summary(summary) => Standing { summary, ..Standing::default() },
-            _ => return None,
-        };
+        let answer = self.rpc.exchange(stranger, QuorumRequest::Standing(own)).await.ok()?;
+        let QuorumAnswer::Standing(theirs) = answer else { return None };
         Some(own.cluster == theirs.cluster || self.resolve(stranger, &own, &theirs) == Verdict::Stay)
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId};
-use starling_core::ledger::Entry;
+use starling_core::protocol::LedgerEntry;
 use starling_quorum::{
     Disk, MemoryDisk, Quorum, QuorumConfig, QuorumError, RaftTimeouts, Rank, Transport, TransportError, View,
 };
@@ -31,8 +31,8 @@ pub fn rank(memory_mib: u64) -> Rank {
     Rank { room: memory_mib, ..Rank::default() }
 }
 
-pub fn jobs_entry(below: u32) -> Entry {
-    Entry::JobsBelow(JobId(below))
+pub fn jobs_entry(below: u32) -> LedgerEntry {
+    LedgerEntry::JobsBelow(JobId(below))
 }
 
 #[derive(Default)]

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use starling_core::ids::NodeId;
-use starling_core::protocol::V12;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::actors::Actors;
 use crate::deadlock::graph::{Blocked, Reports, Wait, waits_to_break};
 use crate::hosting::callers::attribute_waits;
 use crate::links::peer::RemotePeer;
-use crate::protocol::wire::{ActorInfo, ToHost};
+use crate::protocol::wire::ToHost;
 
 /// The range of the pause between two searches. It doubles while they find nothing.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(2);
@@ -67,12 +66,6 @@ impl Actors {
     }
 
     async fn request_report(&self, node: NodeId) -> Option<Vec<(Blocked, Wait)>> {
-        let peer = self.peer(node);
-        if peer.protocol().is_none() {
-            // Any answer shows the link's protocol.
-            self.ask_node::<Option<ActorInfo>>(node, |ask| ToHost::WhoIs { ask, name: "" }).await.1.ok()?;
-        }
-        peer.protocol().filter(|protocol| *protocol >= V12)?;
         self.ask_node(node, |ask| ToHost::Waits { ask }).await.1.ok()
     }
 }

@@ -87,7 +87,6 @@ pub trait Directory: Send + Sync + 'static {
 }
 
 /// The context that tasks find on the node that runs them.
-#[allow(clippy::exhaustive_structs)]
 pub struct TaskHost {
     /// The node's remote actors.
     pub actors: Actors,

@@ -12,7 +12,6 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
-use starling_core::protocol::V15;
 use starling_runtime::mesh::{Link, Offence};
 use tokio::sync::Semaphore;
 
@@ -83,7 +82,6 @@ impl Actors {
 
 async fn serve_link(link: Link, actors: Actors) {
     let send_queue = Arc::new(SendQueue::new());
-    send_queue.set_protocol(link.protocol());
     actors.add_reply_queue(&send_queue);
     let Link { peer, tx, mut rx } = link;
     let mut served = ServedLink {
@@ -288,10 +286,6 @@ impl ServedLink {
 
     /// The actor to which the other side may send under this name.
     fn holder(&self, name: &str) -> Option<Arc<HostedActor>> {
-        if self.send_queue.protocol() < Some(V15) {
-            // Such a node also asks this to claim the name, so it must see the claims of this one.
-            return self.actors.table().holder(name).filter(|hosted| hosted.is_reachable());
-        }
         self.actors.named(name).filter(|hosted| !hosted.drain.has_begun())
     }
 

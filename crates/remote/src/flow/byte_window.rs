@@ -2,7 +2,7 @@
 //!
 //! Only large messages are counted, since the window bounds the total of the others. The host reports their bytes once
 //! they are settled, and those of a request already when its asynchronous handler has started, since that may wait for a
-//! later message. A host of protocol 14 reports none, so the bound is lifted for it.
+//! later message.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,7 +24,7 @@ pub(crate) fn counted_bytes(payload: &[u8]) -> u32 {
 
 /// The sender's side of the bound.
 pub(crate) struct ByteWindow {
-    /// Has a permit for each free byte. It is closed if there is no bound.
+    /// Has a permit for each free byte. It is closed once the link is lost.
     free: Semaphore,
     /// The bytes that were admitted without permits. As many permits are withheld later.
     excess: AtomicU64,

@@ -25,8 +25,6 @@ pub(crate) struct SendQueue {
 #[derive(Default)]
 struct SendQueueState {
     buffer: Vec<u8>,
-    /// The link's protocol, once it is open.
-    protocol: Option<u32>,
     /// The link, once it is open.
     link: Option<LinkSender>,
     /// True if the writing task holds a frame that is not on the link yet.
@@ -50,15 +48,6 @@ impl SendQueue {
     /// Queues an item. The writing task sends it soon.
     pub(crate) fn queue<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
         self.add(false, item)
-    }
-
-    pub(crate) fn set_protocol(&self, protocol: u32) {
-        self.lock().protocol = Some(protocol);
-    }
-
-    /// The link's protocol, once it is open.
-    pub(crate) fn protocol(&self) -> Option<u32> {
-        self.lock().protocol
     }
 
     /// Queues a latency-sensitive item. If the link has capacity it is sent immediately, which saves a wake-up of the

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each link has a *gate*, behind which messages are refused as not handled. It closes when the sender confirms that it
-//! has stopped, so no tell that was accepted there is lost. The gate of a sender of protocol 14 closes at once.
+//! has stopped, so no tell that was accepted there is lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use starling_core::ids::NodeId;
-use starling_core::protocol::V15;
 
 use crate::deadlock::graph::Origin;
 use crate::flow::byte_window::{REPORT_BYTES, counted_bytes};
@@ -76,7 +75,7 @@ impl LinkFlow {
     /// The receipt of a message with this payload, which reports to `flow`.
     pub(crate) fn receipt(self: &Arc<LinkFlow>, flow: Arc<dyn FlowControl>, payload: &[u8]) -> Receipt {
         let bytes = counted_bytes(payload).into();
-        if bytes == 0 || self.send_queue.protocol() < Some(V15) {
+        if bytes == 0 {
             return Receipt::new(flow);
         }
         Receipt::new(Arc::new(LargeMessage { flow, link: self.clone(), bytes: AtomicU64::new(bytes) }))
@@ -85,7 +84,7 @@ impl LinkFlow {
     /// Asks the sender to stop. If it cannot be asked, the gate closes at once.
     pub(crate) fn announce_closing(&self, is_moving: bool) {
         let closing = ToSender::Closing { target: self.target, is_moving };
-        if self.send_queue.protocol() < Some(V15) || self.send_queue.queue_now(&closing).is_err() {
+        if self.send_queue.queue_now(&closing).is_err() {
             self.close_gate();
         }
     }

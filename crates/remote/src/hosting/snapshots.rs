@@ -15,7 +15,6 @@ pub const SNAPSHOTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The state of a spawned actor at some moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Snapshot {
     /// The actor's spec and incarnation, and the number of the snapshot.
     pub version: Version,

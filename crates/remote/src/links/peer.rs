@@ -16,7 +16,6 @@ use serde::de::DeserializeOwned;
 use slab::Slab;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
-use starling_core::protocol::V15;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -169,10 +168,8 @@ impl RemotePeer {
             drop(mesh);
             let reason = match opened {
                 Ok(link) => {
-                    send_queue.set_protocol(link.protocol());
                     if let Some(peer) = weak.upgrade() {
                         peer.was_open.store(true, Ordering::Release);
-                        peer.targets().iter().for_each(|target| target.adapt_to_protocol());
                     }
                     let mut reading = pin!(read(link.rx, &weak));
                     let is_still_reading = tokio::select! {
@@ -208,11 +205,6 @@ impl RemotePeer {
     /// Returns whether the node may have received any of the queued messages.
     pub(crate) fn was_open(&self) -> bool {
         self.was_open.load(Ordering::Acquire)
-    }
-
-    /// The link's protocol, once it is open.
-    pub(crate) fn protocol(&self) -> Option<u32> {
-        self.send_queue.protocol()
     }
 
     pub(crate) fn lost(&self) -> Option<LinkLost> {
@@ -275,7 +267,6 @@ impl RemotePeer {
             confirmed: OnceCell::new(),
             end: watch::Sender::new(None),
         });
-        target.adapt_to_protocol();
         state.targets.push(Arc::downgrade(&target));
         state.by_actor.insert(actor, Arc::downgrade(&target));
         // Whoever closes a link reports it.
@@ -344,8 +335,8 @@ impl RemotePeer {
             state.message_types.push(message_type.id);
             state.message_types.len() - 1
         });
-        if let Some(item) = trace.and_then(|trace| ToHost::trace(trace.context(), self.protocol())) {
-            let _ = self.send_queue.queue(&item);
+        if let Some(trace) = trace {
+            let _ = self.send_queue.queue(&ToHost::FullTrace(trace.context().clone()));
         }
         index as u32
     }
@@ -463,12 +454,6 @@ impl RemoteTarget {
     /// Returns whether the actor's node has said that the cluster will start it elsewhere.
     pub(crate) fn is_moving(&self) -> bool {
         self.closing.get() == Some(&true)
-    }
-
-    fn adapt_to_protocol(&self) {
-        if self.peer.protocol().is_some_and(|protocol| protocol < V15) {
-            self.bytes.lift();
-        }
     }
 
     /// Asks the actor's node once whether it still takes messages under its name, and marks it as gone if not. The

@@ -12,7 +12,7 @@ use crate::deadlock::graph::Origin;
 use crate::flow::send_queue::SendQueue;
 use crate::mailbox::metrics::Sample;
 use crate::mailbox::status::HostedStatus;
-use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, ToSender, names_on_link};
+use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, ToSender};
 
 /// Flow control callbacks: notified when a message is handled, or dropped unhandled.
 pub(crate) trait FlowControl: Send + Sync {
@@ -118,8 +118,7 @@ impl Reply {
 
     /// Sends a handler's result.
     pub(crate) fn answer<R: Serialize + DeserializeOwned>(mut self, result: &R, sample: Option<Sample>) {
-        let protocol = self.send_queue.as_ref().and_then(|queue| queue.protocol());
-        let names = if self.is_by_name { Names::Always } else { names_on_link(protocol, false) };
+        let names = Names::for_opt_in(self.is_by_name);
         // A drain must wait for the encoding too.
         let mut payload = Vec::new();
         let encoded = starling_codec::append(result, names, &mut payload).map(|()| payload);

@@ -11,7 +11,6 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use starling_core::directory::{Answer, Ask};
 use starling_core::ids::NodeId;
-use starling_core::protocol::V15;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actors::{Actors, CONCURRENT_QUERIES, REQUEST_TIMEOUT};
@@ -199,13 +198,6 @@ impl Actors {
     /// `None` also if the node does not answer, since its holder could not be reached anyway.
     async fn ask_for_claim(&self, node: NodeId, name: &str) -> Option<ClaimState> {
         let peer = self.peer(node);
-        if peer.protocol().is_none_or(|protocol| protocol < V15) {
-            // Any answer shows the link's protocol.
-            let holder = self.ask_node::<Option<ActorInfo>>(node, |ask| ToHost::WhoIs { ask, name }).await.1.ok()?;
-            if holder.is_some() || peer.protocol()? < V15 {
-                return holder.map(|_| ClaimState::Won);
-            }
-        }
         let answer = timeout_at(Instant::now() + REQUEST_TIMEOUT, peer.request(|ask| ToHost::Claim { ask, name }));
         answer.await.ok()?.ok()?
     }

@@ -33,7 +33,7 @@ struct LayoutNode {
     children: Vec<Option<u32>>,
 }
 
-/// What follows an encoded layout, where a node of protocol 14 does not look.
+/// What follows an encoded layout.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Extension {
     /// [`RemoteMessage::NORMALIZED_SCHEMA`].

@@ -23,7 +23,6 @@ pub trait RemoteMessage:
 /// The identity of a message type. Two nodes understand each other's messages only if the names and versions are equal.
 /// Unless the message goes [by name](RemoteMessage::IS_BY_NAME), its fields, its result and the types in them must match too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(clippy::exhaustive_structs)]
 pub struct MessageDef {
     /// The path of the type.
     pub name: &'static str,

@@ -2,9 +2,8 @@
 //! sequence of items.
 
 use serde::{Deserialize, Serialize};
-use starling_codec::Names;
 use starling_core::directory::Incarnation;
-use starling_core::protocol::{V15, W3cContext};
+use starling_core::protocol::W3cContext;
 use starling_runtime::mesh::{Access, LinkTerms};
 
 use crate::protocol::end_reason::EndReason;
@@ -32,11 +31,6 @@ pub(crate) const LAYOUTS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A random id for one registration of an actor. A message with a stale id is not delivered.
 pub(crate) type ActorId = u64;
-
-/// When values on a link go by name. The other side may be a client, which is earlier than all nodes.
-pub(crate) fn names_on_link(protocol: Option<u32>, has_opted_in: bool) -> Names {
-    if protocol.is_some_and(|protocol| protocol < V15) { Names::Never } else { Names::in_cluster(has_opted_in) }
-}
 
 /// An item from the sending side.
 #[derive(Debug, Serialize, Deserialize)]
@@ -88,26 +82,16 @@ pub(crate) enum ToHost<'a> {
     /// Gives the trace context of the next `Tell` or `Ask`.
     Trace(TraceContext),
     /// Requests an answer once the handlers of all earlier messages have started, and permits one more message beyond
-    /// the window. Since protocol 12.
+    /// the window.
     Barrier { target: u32, ask: u32 },
-    /// Asks what the handlers of the receiving node [wait for](crate::deadlock). Since protocol 12.
+    /// Asks what the handlers of the receiving node [wait for](crate::deadlock).
     Waits { ask: u32 },
-    /// Asks for the receiving node's [`ClaimState`] of this name, if it has one. Since protocol 15.
+    /// Asks for the receiving node's [`ClaimState`] of this name, if it has one.
     Claim { ask: u32, name: &'a str },
-    /// Answers [`ToSender::Closing`]: no further tell to this actor follows. Since protocol 15.
+    /// Answers [`ToSender::Closing`]: no further tell to this actor follows.
     Closed { target: u32 },
-    /// As [`ToHost::Trace`], with flags and a `tracestate`. Since protocol 15.
+    /// As [`ToHost::Trace`], with flags and a `tracestate`.
     FullTrace(W3cContext),
-}
-
-impl ToHost<'_> {
-    /// The item for a trace context. A link whose protocol is earlier, or not known yet, carries only sampled ids.
-    pub(crate) fn trace(context: &W3cContext, protocol: Option<u32>) -> Option<ToHost<'static>> {
-        if protocol >= Some(V15) {
-            return Some(ToHost::FullTrace(context.clone()));
-        }
-        (context.flags & W3cContext::SAMPLED != 0).then(|| ToHost::Trace(context.into()))
-    }
 }
 
 /// How far an actor has got with its name.
@@ -122,7 +106,6 @@ pub(crate) enum ClaimState {
 
 /// The version of a spawned actor's snapshot. Of two versions with the same spec the later one is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Version {
     /// The id of the spec that the actor was spawned from.
     pub spec: u64,
@@ -152,9 +135,9 @@ pub(crate) enum ToSender<'a> {
     /// The actor has ended.
     Ended { target: u32, reason: EndReason },
     /// The actor takes only the messages that were sent before [`ToHost::Closed`]. `is_moving` is true if the cluster
-    /// will start it elsewhere. Since protocol 15.
+    /// will start it elsewhere.
     Closing { target: u32, is_moving: bool },
-    /// The [counted bytes](crate::flow::byte_window) that were settled since the last report. Since protocol 15.
+    /// The [counted bytes](crate::flow::byte_window) that were settled since the last report.
     SettledBytes { target: u32, bytes: u64 },
 }
 

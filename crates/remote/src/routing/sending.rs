@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_codec::Names;
 use starling_context::Trace;
 use tokio::sync::{TryAcquireError, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -21,7 +22,7 @@ use crate::mailbox::receipt::Receipt;
 use crate::mailbox::spans::trace_message;
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::message_type::MessageType;
-use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW, names_on_link};
+use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW};
 use crate::routing::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
 
 /// The default time limit for an answer.
@@ -110,7 +111,7 @@ impl Address {
                             Err(full_error())
                         }
                     };
-                    with_encoded(&target, &message, send).flatten().map(|()| permit.forget())
+                    with_encoded(&message, send).flatten().map(|()| permit.forget())
                 }
                 Err(TryAcquireError::NoPermits) => Err(full_error()),
                 Err(TryAcquireError::Closed) => Err(self.link_error(&target)),
@@ -264,17 +265,13 @@ fn try_send<M: RemoteMessage, R>(
     message: &M,
     send: impl FnOnce(&[u8]) -> R,
 ) -> Result<Attempt<R>, RemoteError> {
-    with_encoded(target, message, |payload| {
+    with_encoded(message, |payload| {
         if target.bytes.try_admit(payload) { Attempt::Sent(send(payload)) } else { Attempt::NoRoom(payload.to_vec()) }
     })
 }
 
 /// Encodes a message and passes the bytes to `send`, unless they exceed the limit.
-fn with_encoded<M: RemoteMessage, R>(
-    target: &RemoteTarget,
-    message: &M,
-    send: impl FnOnce(&[u8]) -> R,
-) -> Result<R, RemoteError> {
+fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R) -> Result<R, RemoteError> {
     thread_local! {
         /// A buffer that all messages of this thread reuse.
         static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -285,7 +282,7 @@ fn with_encoded<M: RemoteMessage, R>(
     // A message's `Serialize` may send other messages, so the buffer is taken out meanwhile.
     let mut buffer = SCRATCH.take();
     buffer.clear();
-    starling_codec::append(message, names_on_link(target.peer().protocol(), M::IS_BY_NAME), &mut buffer)
+    starling_codec::append(message, Names::for_opt_in(M::IS_BY_NAME), &mut buffer)
         .map_err(|error| RemoteError::Encode { type_name: type_name::<M>(), message: error.to_string() })?;
     if buffer.len() > MESSAGE_BYTES_MAX {
         return Err(RemoteError::TooLarge { size: buffer.len() as u64, max: MESSAGE_BYTES_MAX as u64 });

@@ -1,5 +1,5 @@
 //! Simulates exchanges whose sources give other rows each time they run, while workers crash or disconnect, the client
-//! reconnects, and the leader changes. It uses the current protocol, and delivers messages in a random order.
+//! reconnects, and the leader changes. It delivers messages in a random order.
 //!
 //! A value lists the runs of the sources that it derives from. A run checks that:
 //!
@@ -13,8 +13,9 @@ mod node;
 use std::collections::{BTreeSet, VecDeque};
 
 use starling_core::ids::{ClientId, JobId, Term, Time, WorkerId};
-use starling_core::protocol::{ClientReply, Input, Outputs, V11};
+use starling_core::protocol::{ClientReply, Input, Outputs};
 use starling_core::scheduler::{Config, Scheduler};
+use starling_core::wire::PROTOCOL_VERSION;
 
 use self::client::Client;
 use self::node::Node;
@@ -217,7 +218,7 @@ impl Cluster {
             self.next_id += 1;
             let worker = WorkerId(self.next_id);
             let info = self.nodes[number].register(self.now, worker);
-            self.apply(Input::WorkerJoined { worker, info, protocol: V11 });
+            self.apply(Input::WorkerJoined { worker, info, protocol: PROTOCOL_VERSION });
         }
     }
 }

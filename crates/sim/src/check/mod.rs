@@ -7,6 +7,7 @@
 //! - [`durability`]: a result announced to a client stays available until the client releases it.
 //! - [`read_consistency`]: all readers of an output see the same execution.
 //! - [`term_fencing`]: no node or client goes back to the scheduler of an earlier term.
+//! - [`protocols`]: a worker receives only the orders that its protocol has.
 //! - [`data_locations`]: at quiescence, scheduler, nodes and registries agree on data locations.
 //! - [`inventory`]: a registering worker's inventory matches its node.
 //! - [`leaks`]: no state leaks at the end of a run.
@@ -15,6 +16,7 @@ pub(crate) mod data_locations;
 pub(crate) mod durability;
 pub(crate) mod inventory;
 pub(crate) mod leaks;
+pub(crate) mod protocols;
 pub(crate) mod read_consistency;
 pub(crate) mod requests;
 pub(crate) mod resources;

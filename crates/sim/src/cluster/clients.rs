@@ -1,7 +1,8 @@
 //! Connects the clients, delivers messages to them and performs their effects.
 
 use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
-use starling_core::wire::{FromClient, ToClient};
+use starling_core::protocol::{ClientMessage, ClientReply};
+use starling_core::wire::ToClient;
 
 use super::{SimCluster, SimEvent, SimLink, decode, encode};
 use crate::check::read_consistency::ValueOrigin;
@@ -19,7 +20,8 @@ impl SimCluster {
         self.send_from_client(id, vec![hello]);
     }
 
-    pub(crate) fn send_from_client(&mut self, client: ClientId, messages: Vec<FromClient>) {
+    pub(crate) fn send_from_client(&mut self, client: ClientId, messages: Vec<impl Into<ClientMessage>>) {
+        let messages: Vec<ClientMessage> = messages.into_iter().map(Into::into).collect();
         if let Ok(batch) = encode(&messages) {
             let term = self.term;
             self.send(SimLink::FromClient(client), SimEvent::FromClient { client, batch, term });
@@ -28,10 +30,14 @@ impl SimCluster {
 
     pub(super) fn deliver_to_client(&mut self, client: ClientId, batch: &[u8], term: u32) -> Result<(), String> {
         if let Some(verifier) = self.verifier.as_mut().filter(|verifier| verifier.id == client) {
-            verifier.received.extend(decode::<ToClient>(batch)?);
+            for reply in decode::<ClientReply>(batch)? {
+                if let ClientReply::Base(message) = reply {
+                    verifier.received.push(message);
+                }
+            }
             return Ok(());
         }
-        for message in decode::<ToClient>(batch)? {
+        for message in decode::<ClientReply>(batch)? {
             let Some(client_state) = self.clients.get_mut(&client) else {
                 if term < self.term {
                     self.report.count("late-to-client");
@@ -39,8 +45,8 @@ impl SimCluster {
                 break;
             };
             self.term_fencing.client_accepts(client, term)?;
-            let is_job_opened = matches!(message, ToClient::JobOpened { .. });
-            let effect = client_state.on_scheduler_message(message, &mut self.rng)?;
+            let is_job_opened = matches!(message, ClientReply::Base(ToClient::JobOpened { .. }));
+            let effect = client_state.on_reply(message, &mut self.rng)?;
             self.perform_client_effect(client, effect)?;
             if is_job_opened {
                 self.schedule(1, SimEvent::ClientActs { client });

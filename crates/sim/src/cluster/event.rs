@@ -1,8 +1,7 @@
 //! The events of the discrete-event simulation.
 
 use starling_core::ids::{ClientId, TaskId, WorkerId};
-use starling_core::protocol::WorkerOrder;
-use starling_core::wire::{FromClient, FromWorker, ToClient};
+use starling_core::protocol::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder};
 
 use super::decode;
 use crate::node::NodeAction;
@@ -98,12 +97,16 @@ impl SimEvent {
     /// A readable description, with the decoded messages.
     pub(super) fn describe(&self) -> String {
         match self {
-            SimEvent::FromWorker { worker, batch } => format!("{worker:?} sends {:?}", decode::<FromWorker>(batch)),
+            SimEvent::FromWorker { worker, batch } => format!("{worker:?} sends {:?}", decode::<WorkerMessage>(batch)),
             SimEvent::ToWorker { worker, batch, .. } => {
                 format!("{worker:?} receives {:?}", decode::<WorkerOrder>(batch))
             }
-            SimEvent::FromClient { client, batch, .. } => format!("{client:?} sends {:?}", decode::<FromClient>(batch)),
-            SimEvent::ToClient { client, batch, .. } => format!("{client:?} receives {:?}", decode::<ToClient>(batch)),
+            SimEvent::FromClient { client, batch, .. } => {
+                format!("{client:?} sends {:?}", decode::<ClientMessage>(batch))
+            }
+            SimEvent::ToClient { client, batch, .. } => {
+                format!("{client:?} receives {:?}", decode::<ClientReply>(batch))
+            }
             other => format!("{other:?}"),
         }
     }

@@ -3,6 +3,7 @@
 //! The state machines receive ticks while any work is pending. Faults are injected at random until the cluster is
 //! healed; then all liveness properties must hold, and clients cancel their unschedulable tasks.
 
+use starling_core::protocol::Input;
 use starling_core::{scheduler, worker};
 
 use super::{SimCluster, SimEvent, WaitingParent};
@@ -100,7 +101,7 @@ impl SimCluster {
             SimEvent::ClientConnected { client, term } => {
                 let is_verifier = self.verifier.as_ref().is_some_and(|verifier| verifier.id == client);
                 if term == self.term && (is_verifier || self.clients.contains_key(&client)) {
-                    self.step_scheduler(scheduler::Event::ClientJoined { client })?;
+                    self.step_scheduler(Input::ClientJoined { client })?;
                 }
             }
             SimEvent::ClientDisconnected { client } => {
@@ -137,7 +138,7 @@ impl SimCluster {
             SimEvent::Fault => self.fault()?,
             SimEvent::DeposedActs { term } => self.run_deposed_event(term)?,
             SimEvent::SchedulerTick => {
-                self.step_scheduler(scheduler::Event::Tick)?;
+                self.step_scheduler(Input::Tick)?;
                 if self.is_busy() {
                     self.schedule(scheduler::TICK_US, SimEvent::SchedulerTick);
                 }

@@ -75,6 +75,8 @@ pub struct SimCluster {
     pub(crate) nodes: Vec<SimNode>,
     /// The node of each worker id, until the scheduler notices the loss of that worker.
     pub(crate) workers: BTreeMap<WorkerId, usize>,
+    /// The protocol of each worker's link.
+    worker_protocols: BTreeMap<WorkerId, u32>,
     next_worker_id: u32,
     pub(crate) clients: BTreeMap<ClientId, SimClient>,
     pub(crate) next_client_id: u32,
@@ -122,6 +124,7 @@ impl SimCluster {
             is_recovering: false,
             nodes,
             workers: BTreeMap::new(),
+            worker_protocols: BTreeMap::new(),
             next_worker_id: 0,
             clients: BTreeMap::new(),
             next_client_id: 0,

@@ -20,6 +20,7 @@ impl SimCluster {
         let worker = WorkerId(self.next_worker_id);
         self.next_worker_id += 1;
         self.workers.insert(worker, node);
+        self.worker_protocols.insert(worker, self.nodes[node].protocol());
         let term = self.term;
         self.send(SimLink::FromWorker(worker), SimEvent::WorkerConnected { worker, term });
         let now = self.node_time(node);

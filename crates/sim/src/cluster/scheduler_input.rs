@@ -2,7 +2,7 @@
 
 use starling_core::failure::FailureCause;
 use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
-use starling_core::scheduler;
+use starling_core::protocol::{ClientMessage, Input, WorkerMessage};
 use starling_core::scheduler::TaskState;
 use starling_core::wire::{FromClient, FromWorker};
 
@@ -18,7 +18,11 @@ impl SimCluster {
         if self.scheduler.worker(worker).is_none() {
             return self.deliver_stale_from_worker(worker, batch);
         }
-        for message in decode::<FromWorker>(batch)? {
+        for message in decode::<WorkerMessage>(batch)? {
+            let WorkerMessage::Base(message) = message else {
+                self.step_scheduler(Input::FromWorker { worker, message })?;
+                continue;
+            };
             let carries_attempt = matches!(
                 message,
                 FromWorker::Finished { .. }
@@ -29,7 +33,7 @@ impl SimCluster {
                     | FromWorker::Resumed { .. }
             );
             let deliveries = self.delivery_count(carries_attempt, |cluster| {
-                let batch = encode(&vec![&message])?;
+                let batch = encode(&vec![WorkerMessage::Base(message.clone())])?;
                 cluster.schedule_delayed(SimEvent::FromWorker { worker, batch });
                 Ok(())
             })?;
@@ -59,14 +63,14 @@ impl SimCluster {
             FromWorker::Finished { task, attempt, inline, .. } => {
                 let (task, is_inline) = (*task, inline.is_some());
                 let is_accepted = self.scheduler.processing_on(task) == Some((worker, *attempt));
-                self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                self.step_scheduler(Input::FromWorker { worker, message: message.into() })?;
                 if is_accepted { self.on_task_finished(worker, task, is_inline) } else { Ok(()) }
             }
             FromWorker::Inventory(inventory) => {
                 let tasks = inventory.outputs.iter().map(|output| output.0);
                 let without_holders: Vec<TaskId> =
                     tasks.filter(|task| self.scheduler.who_has(*task).is_empty()).collect();
-                self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                self.step_scheduler(Input::FromWorker { worker, message: message.into() })?;
                 for task in without_holders {
                     if is_known_holder(self, task) {
                         self.read_consistency.adopt_output(task);
@@ -76,13 +80,13 @@ impl SimCluster {
             }
             FromWorker::Replica { task, .. } => {
                 let task = *task;
-                self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                self.step_scheduler(Input::FromWorker { worker, message: message.into() })?;
                 if !is_known_holder(self, task) {
                     self.durability.drop_holder(task, worker);
                 }
                 Ok(())
             }
-            _ => self.step_scheduler(scheduler::Event::FromWorker { worker, message }),
+            _ => self.step_scheduler(Input::FromWorker { worker, message: message.into() }),
         }
     }
 
@@ -105,7 +109,7 @@ impl SimCluster {
         if self.scheduler.worker(worker).is_some() && self.rng.chance(BLAMELESS_LOSS_PERCENT) {
             self.remove_blameless_worker(worker)?;
         }
-        self.step_scheduler(scheduler::Event::WorkerLost { worker })
+        self.step_scheduler(Input::WorkerLost { worker, blames_tasks: true })
     }
 
     /// Fails if the scheduler retains the worker, or fails one of its tasks because of this loss.
@@ -118,7 +122,7 @@ impl SimCluster {
         tasks.retain(|task| self.scheduler.processing_on(*task).is_some_and(|(assignee, _)| assignee == worker));
         self.report.count("lost-without-blame");
         self.report.count_many("task-without-blame", tasks.len() as u64);
-        self.step_scheduler(scheduler::Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME })?;
+        self.step_scheduler(Input::WorkerLost { worker, blames_tasks: false })?;
         if self.scheduler.worker(worker).is_some() {
             return Err(format!("{worker:?} is lost without blame, and the scheduler still has it"));
         }
@@ -135,11 +139,18 @@ impl SimCluster {
     pub(super) fn report_client_lost(&mut self, client: ClientId) -> Result<(), String> {
         let jobs = self.scheduler.jobs();
         jobs.iter().filter(|job| job.client == client).for_each(|job| self.durability.forget_job(job.job));
-        self.step_scheduler(scheduler::Event::ClientLost { client })
+        self.step_scheduler(Input::ClientLost { client })
     }
 
     pub(super) fn deliver_from_client(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
-        for message in decode::<FromClient>(batch)? {
+        for message in decode::<ClientMessage>(batch)? {
+            let message = match message {
+                ClientMessage::Base(message) => message,
+                other => {
+                    self.handle_sharing_message(client, other)?;
+                    continue;
+                }
+            };
             // The scheduler ignores messages of a client whose loss it has noticed.
             let is_known = self.clients.contains_key(&client);
             // A client resumes its job only over its newest link.
@@ -155,12 +166,10 @@ impl SimCluster {
                 }
                 _ => {}
             }
-            // A weight is encoded as `Unreachable`. A late duplicate would overwrite a newer weight.
-            let may_duplicate = message.as_set_weight().is_none()
-                && matches!(
-                    message,
-                    FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
-                );
+            let may_duplicate = matches!(
+                message,
+                FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
+            );
             let deliveries = self.delivery_count(may_duplicate, |cluster| {
                 if let FromClient::Unreachable { task, .. } = &message {
                     // A late duplicate may blame holders that are healthy by then.
@@ -169,7 +178,7 @@ impl SimCluster {
                         client_state.oracle.record_duplicate_unreachable(task.index);
                     }
                 }
-                let (batch, term) = (encode(&vec![&message])?, cluster.term);
+                let (batch, term) = (encode(&vec![ClientMessage::Base(message.clone())])?, cluster.term);
                 cluster.schedule_delayed(SimEvent::FromClient { client, batch, term });
                 Ok(())
             })?;
@@ -209,14 +218,7 @@ impl SimCluster {
         // A scheduler that recovers defers the cancellations of resumed jobs.
         let cancelled =
             (is_cancel && !self.is_recovering && self.clients.contains_key(&client)).then(|| message.clone());
-        let cancels_other = message.as_cancel_any_job();
-        if let Some((token, job)) = cancels_other {
-            self.record_cancel_request(client, token, job);
-        }
-        self.step_scheduler(scheduler::Event::FromClient { client, message })?;
-        if let Some((token, _)) = cancels_other {
-            self.check_cancel_request(client, token)?;
-        }
+        self.step_scheduler(Input::FromClient { client, message: message.into() })?;
         let accepted = values.into_iter().filter(|task| !self.scheduler.who_has(*task).is_empty());
         accepted.for_each(|task| self.durability.on_scattered(task));
         self.check_adopted(adoptable)?;
@@ -238,7 +240,7 @@ impl SimCluster {
     pub(super) fn recovered(&mut self) -> Result<(), String> {
         let adoptable = self.adoptable(self.read_consistency.reported().into_iter());
         self.is_recovering = false;
-        self.step_scheduler(scheduler::Event::Recovered)?;
+        self.step_scheduler(Input::Recovered)?;
         self.check_adopted(adoptable)
     }
 
@@ -255,7 +257,7 @@ impl SimCluster {
 
     pub(super) fn on_worker_connected(&mut self, worker: WorkerId, term: u32) -> Result<(), String> {
         let Some(node) = self.workers.get(&worker).copied().filter(|_| term == self.term) else { return Ok(()) };
-        let info = self.nodes[node].info();
-        self.step_scheduler(scheduler::Event::WorkerJoined { worker, info })
+        let (info, protocol) = (self.nodes[node].info(), self.worker_protocols[&worker]);
+        self.step_scheduler(Input::WorkerJoined { worker, info, protocol })
     }
 }

@@ -3,38 +3,31 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::{ClientId, TaskId, WorkerId};
-use starling_core::protocol::{Envelope, Input, Outputs, WorkerOrder};
-use starling_core::scheduler;
+use starling_core::protocol::{ClientReply, Input, Outputs, WorkerOrder};
 use starling_core::wire::{PROTOCOL_VERSION, ToClient, ToWorker};
 
 use super::{SimCluster, SimEvent, SimLink, encode};
 use crate::check::requests::ClientRequest;
-use crate::check::{requests, resources};
+use crate::check::{protocols, requests, resources};
 use crate::report::{to_client_counter, to_worker_counter};
 
 impl SimCluster {
-    /// Passes an event to the scheduler and sends the messages that follow.
-    pub(crate) fn step_scheduler(&mut self, event: scheduler::Event) -> Result<(), String> {
+    /// Passes an input to the scheduler and sends the messages that follow.
+    pub(crate) fn step_scheduler(&mut self, input: Input) -> Result<(), String> {
         let mut effects = Outputs::default();
         let now = self.scheduler_time();
-        let mut input = Input::from_v10(event);
-        // One worker in four speaks the previous protocol.
-        if let Input::WorkerJoined { worker, protocol, .. } = &mut input
-            && worker.0 % 4 != 3
-        {
-            *protocol = PROTOCOL_VERSION;
-        }
         self.scheduler.apply(now, input, &mut effects);
         // Debug builds check the invariants themselves. The check takes long with very many tasks.
         if !cfg!(debug_assertions) && (self.scheduler.counts().total() < 1_000 || self.report.events.is_multiple_of(16))
         {
             self.scheduler.check_invariants();
         }
-        for entry in effects.to_log.into_iter().filter_map(Envelope::into_v10) {
+        for entry in effects.to_log {
             self.propose(entry);
         }
         let mut to_workers: BTreeMap<WorkerId, Vec<WorkerOrder>> = BTreeMap::new();
         for (worker, order) in effects.to_workers {
+            protocols::check_order(&order, self.worker_protocols[&worker])?;
             let WorkerOrder::Base(message) = order else {
                 self.report.count(if matches!(order, WorkerOrder::UpdateSet { .. }) { "set-update" } else { "set" });
                 to_workers.entry(worker).or_default().push(order);
@@ -50,6 +43,7 @@ impl SimCluster {
                         self.failed.contains(&assignment.task),
                     )?;
                     self.read_consistency.assign(assignment.task, worker);
+                    self.count_mixed_assignment(worker);
                 }
                 ToWorker::Free { task, .. } => {
                     let clients = &self.clients;
@@ -79,16 +73,23 @@ impl SimCluster {
             let term = self.term;
             self.send(SimLink::ToWorker(worker), SimEvent::ToWorker { worker, batch, term });
         }
-        let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
+        let mut to_clients: BTreeMap<ClientId, Vec<ClientReply>> = BTreeMap::new();
         for (client, reply) in effects.to_clients {
-            let Some(message) = reply.into_v10() else { continue };
-            self.report.count(to_client_counter(&message));
-            self.check_message(client, &message)?;
-            self.record_cancel_response(client, &message);
-            if let Some(name) = self.durability.on_message_to_client(&message) {
-                self.report.count(name);
+            self.report.count(to_client_counter(&reply));
+            match &reply {
+                ClientReply::Base(message) => {
+                    self.check_message(client, message)?;
+                    self.record_cancel_response(client, message);
+                    if let Some(name) = self.durability.on_message_to_client(message) {
+                        self.report.count(name);
+                    }
+                }
+                ClientReply::Explained { explanation, .. } => {
+                    requests::check_explanation(&self.scheduler, &explanation.clone().into())?;
+                }
+                _ => {}
             }
-            to_clients.entry(client).or_default().push(message);
+            to_clients.entry(client).or_default().push(reply);
         }
         for (client, batch) in to_clients {
             let batch = encode(&batch)?;
@@ -96,6 +97,14 @@ impl SimCluster {
             self.send(SimLink::ToClient(client), SimEvent::ToClient { client, batch, term });
         }
         Ok(())
+    }
+
+    /// Counts an assignment if the oldest protocol among the scheduler's workers is the previous one.
+    fn count_mixed_assignment(&mut self, worker: WorkerId) {
+        if self.scheduler.workers_protocol() == Some(PROTOCOL_VERSION - 1) {
+            let is_upgraded = self.worker_protocols[&worker] == PROTOCOL_VERSION;
+            self.report.count(if is_upgraded { "compute-beside-previous" } else { "compute-on-previous" });
+        }
     }
 
     /// Fails if a message to a client contradicts the actual state.
@@ -112,7 +121,6 @@ impl SimCluster {
                     None => Ok(()),
                 }
             }
-            ToClient::Explained { explanation, .. } => requests::check_explanation(&self.scheduler, explanation),
             ToClient::Recomputing { task } if self.plan.is_fault_free && !self.retirement.has_lost_data() => {
                 Err(format!("{task} is computed again although nothing has failed"))
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::{ClientId, JobId};
+use starling_core::protocol::{ClientMessage, Input};
 use starling_core::wire::ToClient;
 
 use super::SimCluster;
@@ -43,9 +44,15 @@ impl SimCluster {
         }
     }
 
-    /// Records a cancel request before the scheduler handles it. A recovering scheduler responds later.
-    pub(super) fn record_cancel_request(&mut self, client: ClientId, token: u64, job: JobId) {
+    /// Passes a weight, a request for the shares or a cancel request to the scheduler. A recovering scheduler responds
+    /// later. These messages are never duplicated, since a late duplicate would overwrite a newer weight.
+    pub(super) fn handle_sharing_message(&mut self, client: ClientId, message: ClientMessage) -> Result<(), String> {
+        let ClientMessage::CancelAnyJob { token, job } = message else {
+            return self.step_scheduler(Input::FromClient { client, message });
+        };
         self.cancel_requests.insert((client, token), CancelRequest { job, is_granted: false });
+        self.step_scheduler(Input::FromClient { client, message })?;
+        self.check_cancel_request(client, token)
     }
 
     /// If a message grants a request to cancel a job, the tasks that the job has by now may fail as cancelled.
@@ -69,7 +76,7 @@ impl SimCluster {
     }
 
     /// Fails if the scheduler has just granted this request, and the job still has a pending task.
-    pub(super) fn check_cancel_request(&self, client: ClientId, token: u64) -> Result<(), String> {
+    fn check_cancel_request(&self, client: ClientId, token: u64) -> Result<(), String> {
         match self.cancel_requests.get(&(client, token)) {
             Some(request) if request.is_granted && requests::has_pending_tasks(&self.scheduler, request.job) => {
                 Err(format!("{client:?} has cancelled {:?}, which still has pending tasks", request.job))

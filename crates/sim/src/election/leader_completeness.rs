@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::{JobId, NodeId, Term};
-use starling_core::ledger::{Entry, KeptEntry, Ledger};
+use starling_core::ledger::{KeptEntry, Ledger};
+use starling_core::protocol::LedgerEntry;
 use starling_core::wire::KeptName;
 
 use super::cluster::ElectionCluster;
@@ -24,7 +25,7 @@ struct OracleState {
 
 impl LedgerOracle {
     /// The next entry to propose, with its number and about `size` bytes.
-    pub(crate) fn next(&self, size: usize) -> (u32, Entry) {
+    pub(crate) fn next(&self, size: usize) -> (u32, LedgerEntry) {
         let mut state = self.state();
         state.proposed += 1;
         let job = JobId(state.proposed);
@@ -36,7 +37,7 @@ impl LedgerOracle {
             values: Vec::new(),
             wanted: Vec::new(),
         };
-        (state.proposed, Entry::Keep(Arc::new(kept)))
+        (state.proposed, LedgerEntry::Keep(Arc::new(kept)))
     }
 
     pub(crate) fn acknowledge(&self, number: u32) {

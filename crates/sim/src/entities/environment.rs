@@ -238,8 +238,4 @@ impl Environment for SimEnvironment {
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
         ready(self.connections.open_to_leader(self.node, EntityService::serve_admin)).boxed()
     }
-
-    fn check_protocol(&self, _: u32, _: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
-        ready(Ok(())).boxed()
-    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::Term;
-use starling_core::ledger::Entry;
+use starling_core::protocol::LedgerEntry;
 use starling_entities::embed::restore;
 use starling_entities::{Entities, Entity};
 use starling_quorum::{View, found_anew};
@@ -110,7 +110,7 @@ impl EntityRun {
         let quorum = self.cluster.nodes[number].running.as_ref().and_then(|node| node.quorum.clone());
         let quorum = quorum.ok_or("the founder is down")?;
         quorum.bootstrap().await.map_err(|error| error.to_string())?;
-        quorum.propose(Entry::Founded(term)).await.map(drop).map_err(|error| error.to_string())
+        quorum.propose(LedgerEntry::Founded(term)).await.map(drop).map_err(|error| error.to_string())
     }
 
     /// All other voters are lost. Only a leader is sure to have all changes.

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_core::ids::{ClientId, JobId, KindId, NodeId, TaskId, Time, WorkerId};
-use starling_core::scheduler::{self, Effects, Scheduler};
+use starling_core::protocol::{
+    ClientMessage, ClientReply, Input, Outputs, WorkerEffect, WorkerEffects, WorkerEvent, WorkerOrder,
+};
+use starling_core::scheduler::{self, Scheduler};
 use starling_core::spec::{Amount, Requirements, Resources, TaskOptions, TaskSpec};
-use starling_core::wire::{FromClient, KindInfo, ToClient, WorkerInfo};
+use starling_core::wire::{FromClient, KindInfo, PROTOCOL_VERSION, ToClient, WorkerInfo};
 use starling_core::worker::{self, Effect, Execution, Outcome, Worker};
 
 use crate::rng::Rng;
@@ -60,8 +63,9 @@ struct LoadClient {
 }
 
 enum Delivery {
-    Scheduler(scheduler::Event),
+    Scheduler(Input),
     Worker(WorkerId, worker::Event),
+    Order(WorkerId, WorkerOrder),
 }
 
 pub(super) struct FairShareCluster {
@@ -100,7 +104,7 @@ impl FairShareCluster {
             let config = worker::Config { node, nthreads, fetches_max: 4, fetch_bytes_max: u64::MAX, resources };
             cluster.workers.push(Worker::new(config));
             cluster.schedule(0, Delivery::Worker(worker, worker::Event::Registered));
-            cluster.send_to_scheduler(scheduler::Event::WorkerJoined { worker, info });
+            cluster.send_to_scheduler(Input::WorkerJoined { worker, info, protocol: PROTOCOL_VERSION });
         }
         cluster
     }
@@ -109,9 +113,9 @@ impl FairShareCluster {
         let job = JobId(self.clients.len() as u32);
         let (chain_of, chain_tails) = Default::default();
         self.clients.push(LoadClient { load, submitted: 0, chain_of, chain_tails, running: 0, used_us: 0 });
-        self.send_to_scheduler(scheduler::Event::ClientJoined { client: ClientId(job.0) });
+        self.send_to_scheduler(Input::ClientJoined { client: ClientId(job.0) });
         self.send(job, FromClient::OpenJob { name: String::new(), token: 0 });
-        self.send(job, FromClient::set_weight(job, load.weight.try_into().unwrap_or_default()));
+        self.send(job, ClientMessage::SetWeight { job, weight: load.weight.try_into().unwrap_or_default() });
         let chains = 4 * self.threads;
         let tasks = if load.shape == GraphShape::Single { 1 } else { 3 * chains };
         (0..tasks).for_each(|number| self.submit(job, number % chains));
@@ -129,7 +133,8 @@ impl FairShareCluster {
             self.advance_to(at);
             match delivery {
                 Delivery::Scheduler(event) => self.run_scheduler(event),
-                Delivery::Worker(worker, event) => self.run_worker(worker, event),
+                Delivery::Worker(worker, event) => self.run_worker(worker, WorkerEvent::Base(event)),
+                Delivery::Order(worker, order) => self.run_worker(worker, WorkerEvent::FromScheduler(order)),
             }
         }
         self.advance_to(end);
@@ -145,12 +150,12 @@ impl FairShareCluster {
         self.event_queue.insert((self.now + after_us, self.sequence), delivery);
     }
 
-    fn send_to_scheduler(&mut self, event: scheduler::Event) {
+    fn send_to_scheduler(&mut self, event: Input) {
         self.schedule(DELAY_US, Delivery::Scheduler(event));
     }
 
-    fn send(&mut self, job: JobId, message: FromClient) {
-        self.send_to_scheduler(scheduler::Event::FromClient { client: ClientId(job.0), message });
+    fn send(&mut self, job: JobId, message: impl Into<ClientMessage>) {
+        self.send_to_scheduler(Input::FromClient { client: ClientId(job.0), message: message.into() });
     }
 
     fn submit(&mut self, job: JobId, chain: u64) {
@@ -177,14 +182,14 @@ impl FairShareCluster {
         self.send(job, FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks: vec![spec] });
     }
 
-    fn run_scheduler(&mut self, event: scheduler::Event) {
-        let mut effects = Effects::default();
-        self.scheduler.handle(Time(self.now), event, &mut effects);
+    fn run_scheduler(&mut self, event: Input) {
+        let mut effects = Outputs::default();
+        self.scheduler.apply(Time(self.now), event, &mut effects);
         for (worker, message) in effects.to_workers {
-            self.schedule(DELAY_US, Delivery::Worker(worker, worker::Event::FromScheduler(message)));
+            self.schedule(DELAY_US, Delivery::Order(worker, message));
         }
         for (_, message) in effects.to_clients {
-            if let ToClient::Finished { task, .. } = message
+            if let ClientReply::Base(ToClient::Finished { task, .. }) = message
                 && let Some(chain) = self.clients[task.job.0 as usize].chain_of.remove(&task.index)
                 && self.clients[task.job.0 as usize].load.shape != GraphShape::Single
             {
@@ -196,16 +201,23 @@ impl FairShareCluster {
         }
     }
 
-    fn run_worker(&mut self, worker: WorkerId, event: worker::Event) {
-        if let worker::Event::Executed { task, .. } = event {
+    fn run_worker(&mut self, worker: WorkerId, event: WorkerEvent) {
+        if let WorkerEvent::Base(worker::Event::Executed { task, .. }) = event {
             self.clients[task.job.0 as usize].running -= 1;
         }
-        let mut effects = Vec::new();
-        self.workers[worker.0 as usize].handle(Time(self.now), event, &mut effects);
-        for effect in effects {
+        let mut effects = WorkerEffects::default();
+        self.workers[worker.0 as usize].apply(Time(self.now), event, &mut effects);
+        for effect in effects.0 {
+            let effect = match effect {
+                WorkerEffect::Base(effect) => effect,
+                WorkerEffect::ToScheduler(message) => {
+                    self.send_to_scheduler(Input::FromWorker { worker, message });
+                    continue;
+                }
+            };
             match effect {
                 Effect::ToScheduler(message) | Effect::ToSchedulerSoon(message) => {
-                    self.send_to_scheduler(scheduler::Event::FromWorker { worker, message });
+                    self.send_to_scheduler(Input::FromWorker { worker, message: message.into() });
                 }
                 Effect::Fetch { from, tasks, .. } => {
                     let outcome = tasks.into_iter().map(|task| (task, Some(NBYTES))).collect();

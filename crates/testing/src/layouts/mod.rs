@@ -15,7 +15,7 @@ pub use self::tracer::layout_of;
 const UPDATE_VARIABLE: &str = "STARLING_UPDATE_LAYOUTS";
 
 /// The protocol of the latest release. Its layouts are frozen, even while it is the current protocol.
-const RELEASED_PROTOCOL: u32 = 14;
+const RELEASED_PROTOCOL: u32 = 15;
 
 /// Compares lines from [`layout_of`] with `golden/{name}.txt`. `protocol` is the current protocol version.
 ///

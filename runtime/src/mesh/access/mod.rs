@@ -85,7 +85,7 @@ pub(crate) struct Admitted {
     /// True if the only evidence is the claim of a relay that itself has just a ticket.
     #[serde(skip)]
     pub(crate) is_unverified: bool,
-    /// `None` for a relayed peer, and for one of protocol 12.
+    /// `None` for a relayed peer.
     #[serde(skip)]
     pub(crate) process: Option<PeerProcess>,
 }

@@ -18,7 +18,6 @@ impl MeshDriver {
         if self.leaving {
             return;
         }
-        self.update_earlier_nodes();
         // The changes of one input are published together.
         let mut new_view: Option<MembersView> = None;
         let shared = self.shared.clone();

@@ -11,7 +11,6 @@ mod duplicates;
 mod handshake;
 mod idle;
 mod members;
-mod upgrade;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -29,10 +28,9 @@ use tokio::time::Instant;
 
 use self::access::UnverifiedLeaders;
 use self::handshake::{admit_dialed, admit_inbound};
-use self::upgrade::EarlierNodes;
 use super::access::Access;
 use super::access::guard::guard;
-use super::admission::Plane;
+use super::admission::{Plane, Refusal};
 use super::isolation::NetworkSwitch;
 use super::listen::StartupEvents;
 use super::net::{self, Behaviour, BehaviourEvent, Conn};
@@ -88,7 +86,6 @@ pub(crate) struct MeshDriver {
     seeds: SeedAddresses,
     siblings: Siblings,
     unverified_leaders: UnverifiedLeaders,
-    earlier_nodes: EarlierNodes,
     leaving: bool,
 }
 
@@ -114,7 +111,6 @@ impl MeshDriver {
             sweep_at: Instant::now(),
             seeds: SeedAddresses::default(),
             unverified_leaders: UnverifiedLeaders::default(),
-            earlier_nodes: EarlierNodes::default(),
             leaving: false,
         }
     }
@@ -376,7 +372,6 @@ impl MeshDriver {
                     link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, drain, &self.shared.links);
                 self.shared.spawn(guard(self.shared.clone(), conn.clone(), authority, Some(tx.clone())));
                 self.dial_scheduler.connected(node);
-                self.earlier_nodes.connected(node, conn.admitted().protocol, &tx);
                 self.pending_syncs.extend(reply.map(|reply| (conn.id, (node, reply))));
                 self.membership.connected(self.started.elapsed(), node, self.join_conns.contains(&conn.id));
                 self.shared.spawn(forward_messages(self.shared.clone(), conn.clone(), node, rx));
@@ -404,7 +399,6 @@ impl MeshDriver {
             return;
         }
         tracing::debug!(%node, ?cause, "disconnected");
-        self.earlier_nodes.disconnected(node);
         // Without a cause, this node has closed the connection.
         let hung_up = cause.is_some_and(|cause| !dial_errors::is_network_failure(cause));
         let reason = if hung_up { Disconnect::HungUp } else { Disconnect::Broken };
@@ -438,7 +432,8 @@ impl MeshDriver {
             PeerMsg::DialBack { .. } => {}
             PeerMsg::Duplicate { original } if access == Access::Full => duplicates::give_way(&self.shared, &original),
             PeerMsg::Duplicate { .. } => {}
-            PeerMsg::HasEarlierPeer(has_one) => self.earlier_nodes.reported(sender, access, has_one),
+            PeerMsg::HasEarlierPeer(true) if access >= Access::Worker => self.refuse_outdated_cluster(conn, sender),
+            PeerMsg::HasEarlierPeer(_) => {}
             PeerMsg::Release => self.on_release_request(sender, conn),
             PeerMsg::Released => self.release(sender, conn),
             PeerMsg::Full => {
@@ -465,6 +460,19 @@ impl MeshDriver {
                 self.fail_dial(conn, "it is leaving the cluster");
             }
             _ => {}
+        }
+    }
+
+    /// Refuses to join a peer that still works with nodes of protocol 14, since a scheduler could give those nodes
+    /// values that they would misread. A node that has joined already stays, so that one stray process cannot stop it.
+    fn refuse_outdated_cluster(&mut self, conn: ConnectionId, sender: NodeId) {
+        let error = MeshError::Refused { at: format!("node {sender}"), refusal: Refusal::OutdatedCluster };
+        match self.pending_syncs.remove(&conn) {
+            Some((_, reply)) => {
+                drop(reply.send(Err(error)));
+                self.swarm.close_connection(conn);
+            }
+            None => tracing::warn!(node = %sender, "{}", Refusal::OutdatedCluster),
         }
     }
 

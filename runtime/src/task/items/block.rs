@@ -233,7 +233,6 @@ impl BlockBuilder {
 
 /// The items that one task passes to another, optionally with their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Bucket {
     /// The items' keys, encoded, in the items' order.
     pub keys: Option<ItemBlock>,
@@ -259,7 +258,6 @@ impl Bucket {
 
 /// The output of a collection task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Buckets(pub Vec<Bucket>);
 
 impl Buckets {

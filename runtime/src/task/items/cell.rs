@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 /// The content of a field of an Avro, Parquet or XML file. Unlike the files' own types it can be sent between tasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Cell {
     /// No value.
     Null,

@@ -54,7 +54,6 @@ params!(P1 P2 P3 P4 P5);
 
 /// A serializable reference to a closure in the binary, with its captured values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs)]
 pub struct FnRef {
     /// The id of the closure.
     pub kind: KindId,

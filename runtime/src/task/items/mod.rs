@@ -58,7 +58,6 @@ pub type Makes<T> = Result<T, FailureCause>;
 pub type Open = Box<dyn Fn(&Encoded, AnySink) -> Makes<AnySink> + Send + Sync>;
 
 /// A pipeline stage that transforms items, such as a map or a filter.
-#[allow(clippy::exhaustive_structs)]
 pub struct Through {
     /// Makes the step's sink from the closure's captures and the next sink.
     pub open: Open,
@@ -95,7 +94,6 @@ pub type Extract = Box<dyn Fn(&Encoded) -> Makes<AnyKey> + Send + Sync>;
 pub type Partition = Box<dyn Fn(&Encoded, u32) -> Makes<AnySink> + Send + Sync>;
 
 /// The functions that a key closure provides.
-#[allow(clippy::exhaustive_structs)]
 pub struct KeyFns {
     /// Makes the key function.
     pub extract: Extract,
@@ -122,7 +120,6 @@ pub type Scan = Box<dyn Fn(&Encoded, Option<&[u8]>, bool) -> Makes<AnySink> + Se
 pub type Merge = Box<dyn Fn(&Encoded, u32) -> Makes<Box<dyn PairSink>> + Send + Sync>;
 
 /// The functions that a closure `(S, A) -> S` provides.
-#[allow(clippy::exhaustive_structs)]
 pub struct FoldFns {
     /// Makes a sink that folds all items.
     pub fold: Fold,
@@ -135,7 +132,6 @@ pub struct FoldFns {
 }
 
 /// The item-wise entry points of a function. Each is present if the function's signature allows it.
-#[allow(clippy::exhaustive_structs)]
 pub struct ItemFns {
     /// The type that the function returns. A handle checks that it is used with that type.
     pub returns: TypeId,

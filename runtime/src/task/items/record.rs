@@ -12,7 +12,6 @@ use super::cell::Cell;
 
 /// A record as it is passed to a sink.
 #[derive(Clone, Copy, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct Record<'a> {
     /// The content of the record.
     pub content: Content<'a>,
@@ -26,7 +25,6 @@ pub struct Record<'a> {
 
 /// The position of a record in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum RecordPosition {
     /// The record starts at this byte.
     Byte(u64),
@@ -45,7 +43,6 @@ impl fmt::Display for RecordPosition {
 
 /// The content of a record.
 #[derive(Clone, Copy, Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Content<'a> {
     /// JSON text.
     Json(&'a [u8]),

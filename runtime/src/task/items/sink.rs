@@ -19,7 +19,6 @@ use crate::value::{Data, Value};
 
 /// Why a sink accepts no more items.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_enums)]
 pub enum Stop {
     /// The limit is reached: the task finishes early, and succeeds.
     LimitReached,
@@ -54,7 +53,6 @@ pub trait Sink<A>: 'static {
 }
 
 /// A CSV record as it is passed to a sink, with only the projected columns.
-#[allow(clippy::exhaustive_structs)]
 pub struct Row<'a> {
     /// The names of the columns.
     pub header: &'a ByteRecord,

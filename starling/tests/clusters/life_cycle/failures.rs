@@ -18,7 +18,7 @@ use crate::common::{eventually, with_timeout};
 const NO_FAILURE: Restart = Restart::OnFailure { max: 0, within: Duration::from_secs(60) };
 
 async fn wait_until_stored(node: &Node, name: &str, total: u64) {
-    let is_stored = |snapshot: &starling::remote::Snapshot| snapshot.state == postcard::to_stdvec(&total).unwrap();
+    let is_stored = |snapshot: &starling_remote::Snapshot| snapshot.state == postcard::to_stdvec(&total).unwrap();
     eventually(async || node.actors().latest_snapshot_of(name).await.filter(is_stored)).await;
 }
 

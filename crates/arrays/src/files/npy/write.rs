@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use starling_files::plain::{absolute, is_url};
 use starling_kernels::{Chunk, Dims};
 use starling_macros::task;
 use starling_runtime::executor::stop_if_cancelled;
-use starling_runtime::whole_file::put_in_place;
+use starling_runtime::whole_file::{PRIVATE_MODE, inherit_permissions, put_through_links, set_mode};
 use tempfile::NamedTempFile;
 
 use crate::block::AnyBlock;
@@ -75,10 +75,8 @@ impl AnyArray {
             move |block, spans| local_destination.write(&block.0, spans),
         )
         .await?;
-        blocking(move || {
-            put_in_place(file.path(), Path::new(&path)).map_err(|error| file_error(&path, error.to_string()))
-        })
-        .await
+        blocking(move || put_in_place(&file, Path::new(&path)).map_err(|error| file_error(&path, error.to_string())))
+            .await
     }
 }
 
@@ -107,13 +105,22 @@ fn create_temp_file(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedT
     }
     fs::create_dir_all(directory)?;
     let prefix = format!(".{}.", name.to_string_lossy());
-    // Without these permissions, only its owner could use the file.
-    let permissions = Permissions::from_mode(0o666);
+    // The umask decides who may use a new file.
+    let permissions = Permissions::from_mode(if path.exists() { PRIVATE_MODE } else { 0o666 });
     let file =
         tempfile::Builder::new().prefix(&prefix).suffix(".part").permissions(permissions).tempfile_in(directory)?;
+    inherit_permissions(file.as_file(), path)?;
+    // Each block opens the file again, so it must be writable even if the old file is not.
+    set_mode(file.as_file(), (file.as_file().metadata()?.mode() & 0o777) | PRIVATE_MODE)?;
     file.as_file().write_all_at(header, 0)?;
     file.as_file().set_len(header.len() as u64 + nbytes)?;
     Ok(file)
+}
+
+/// Gives the complete file its final permissions, and moves it to `path`.
+fn put_in_place(file: &NamedTempFile, path: &Path) -> io::Result<()> {
+    inherit_permissions(file.as_file(), path)?;
+    put_through_links(file.path(), path)
 }
 
 /// The destination of the writes: a temporary file and its layout.
@@ -157,4 +164,24 @@ impl Place {
 #[task(crate = starling_runtime, json = false)]
 fn write_block(block: &AnyBlock, destination: &Place, spans: &Spans) -> Result<(), ArrayError> {
     destination.write(&block.0, spans)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_replacement_of_a_read_only_file_is_writable_until_it_is_complete() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.npy");
+        let mode_of = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o440)).unwrap();
+
+        let file = create_temp_file(path.to_str().unwrap(), b"new", 0).unwrap();
+        assert_eq!(mode_of(file.path()), 0o640);
+        put_in_place(&file, &path).unwrap();
+        assert_eq!(mode_of(&path), 0o440);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+    }
 }

@@ -23,12 +23,11 @@ use starling_files::input::remote;
 use starling_files::output_commit::{
     WriteCleanup, WriteRegistry, cleanup_problem, describe_new_files, random, wait_for_dropped_writes, with_note,
 };
-use starling_link::question::check_every_node_speaks;
 use starling_macros::task;
 use starling_runtime::task::ClientError;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::Mutex;
 
-use super::write::{ChunkWriter, write_chunks};
+use super::write::ChunkWriter;
 use super::{consolidated, destination};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
@@ -40,9 +39,6 @@ use crate::formats::zarr::store::with_sources;
 use crate::grid::Spans;
 use crate::node::{Materialized, Node, NodeKind, inputs_of, node_id};
 use crate::run::Run;
-
-/// The first protocol whose nodes have [`fn@upload_chunks`], [`fn@has_array`] and [`fn@check_block`].
-const UPLOAD_CHUNKS_PROTOCOL: u32 = 15;
 
 /// The files that make a directory an array, in versions 3 and 2.
 const ARRAY_FILES: [&str; 2] = ["zarr.json", ".zarray"];
@@ -64,10 +60,8 @@ pub(super) async fn write_to_store(
     wait_for_dropped_writes(cluster, &target).await;
     let check = check_store::task(&target, options.version, options.overwrite);
     let replaces_existing = cluster.submit(check).result().await?;
-    let checks_blocks = replaces_existing
-        && may_read(node, &target)
-        && has_upload_tasks(cluster).await
-        && cluster.submit(has_array::task(&target)).result().await?;
+    let checks_blocks =
+        replaces_existing && may_read(node, &target) && cluster.submit(has_array::task(&target)).result().await?;
     let mut materialized = Run::new(cluster).materialize(node).await?;
     if checks_blocks {
         let calls: Vec<_> = materialized.blocks.iter().map(|block| check_block::task(block.clone(), &target)).collect();
@@ -119,32 +113,17 @@ fn path_in_store(url: &str) -> Option<&str> {
     Some(rest.split_once('/').map_or("", |(_, path)| path))
 }
 
-/// True if all nodes speak [`UPLOAD_CHUNKS_PROTOCOL`].
-async fn has_upload_tasks(cluster: &Cluster) -> bool {
-    /// Set once all nodes have spoken the protocol.
-    #[derive(Default)]
-    struct Support(OnceCell<()>);
-
-    let check = || check_every_node_speaks(cluster.mesh(), Vec::new(), UPLOAD_CHUNKS_PROTOCOL);
-    let support = cluster.extension(Support::default);
-    support.0.get_or_try_init(check).await.is_ok()
-}
-
 async fn upload_blocks(
     cluster: &Cluster,
     materialized: Materialized,
     writer: &ChunkWriter,
     write: u64,
 ) -> Result<(), ClientError> {
-    let is_supported = has_upload_tasks(cluster).await;
-    let call = |block, spans| match is_supported {
-        true => upload_chunks::task(block, writer, spans, write),
-        false => write_chunks::task(block, writer, spans),
-    };
+    let call = |block, spans| upload_chunks::task(block, writer, spans, write);
     write_on_workers(cluster, materialized, call).await
 }
 
-/// As [`fn@write_chunks`], but the cleanup of the write can wait for it.
+/// As `write_chunks`, but the cleanup of the write can wait for it.
 #[task(crate = starling_runtime, json = false)]
 fn upload_chunks(block: &AnyBlock, writer: &ChunkWriter, spans: &Spans, write: u64) -> Result<(), ArrayError> {
     let running = CurrentNode::get().map(|node| WriteRegistry::of(&node).begin(write)).transpose();

@@ -127,7 +127,7 @@ impl AnyArray {
 }
 
 #[task(crate = starling_runtime, json = false)]
-pub(super) fn write_chunks(block: &AnyBlock, writer: &ChunkWriter, spans: &Spans) -> Result<(), ArrayError> {
+fn write_chunks(block: &AnyBlock, writer: &ChunkWriter, spans: &Spans) -> Result<(), ArrayError> {
     writer.write(&block.0, spans)
 }
 

@@ -5,7 +5,6 @@ use serde_json::{Map, Value};
 
 /// A version of the Zarr format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ZarrVersion {
     /// Version 2, which older readers need.
     V2,
@@ -16,7 +15,6 @@ pub enum ZarrVersion {
 
 /// The compression of a new Zarr array's chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums)]
 pub enum ZarrCompression {
     /// No compression.
     None,
@@ -46,7 +44,6 @@ impl Default for ZarrCompression {
 /// let options = ZarrOptions { chunks: Some(vec![1, 721, 0]), version: ZarrVersion::V2, ..ZarrOptions::default() };
 /// ```
 #[derive(Clone, Debug, Default)]
-#[allow(clippy::exhaustive_structs)]
 pub struct ZarrOptions {
     /// The shape of the stored chunks; 0 means the whole axis. It defaults to the array's blocks, if they are regular
     /// and not very large.

@@ -154,7 +154,7 @@ async fn worker_findings(
     let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect_options).await?;
     let protocols = protocols::query_all(cluster.mesh(), members).await;
     let findings = probe_workers(&cluster, &protocols, port, reachable_addr, local_machine).await;
-    let packages = worker_packages::findings(&cluster, &protocols, python).await;
+    let packages = worker_packages::findings(&cluster, python).await;
     cluster.shutdown().await;
     Ok([vec![protocols::check_versions(members, &protocols)], findings?, packages].concat())
 }

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use starling_actors::Cluster;
-use starling_core::ids::NodeId;
-use starling_core::protocol::V15;
 use starling_core::wire::WorkerInfo;
 use starling_pyhost::packages::{self, Versions};
 use starling_pyhost::{Interpreter, python_of};
@@ -25,11 +23,7 @@ struct WorkerPackages<'a> {
     versions: Versions,
 }
 
-pub(super) async fn findings(
-    cluster: &Cluster,
-    protocols: &BTreeMap<NodeId, u32>,
-    python: Option<&Path>,
-) -> Vec<Finding> {
+pub(super) async fn findings(cluster: &Cluster, python: Option<&Path>) -> Vec<Finding> {
     let mut workers = cluster.worker_infos();
     workers.retain(|worker| python_of(&worker.resources).is_some());
     if workers.is_empty() {
@@ -40,7 +34,6 @@ pub(super) async fn findings(
     let local = interpreter.and_then(|interpreter| packages::of_interpreter(&interpreter).ok());
     let deadline = Instant::now() + QUERY_TIMEOUT;
     let ask = async |worker: &WorkerInfo| {
-        protocols.get(&worker.node).filter(|protocol| **protocol >= V15)?;
         timeout_at(deadline, packages::of_worker(cluster.mesh(), worker.node)).await.ok()?
     };
     let answers: Vec<_> = stream::iter(&workers).map(ask).buffered(CONCURRENT_REQUESTS_MAX).collect().await;

@@ -65,9 +65,11 @@ pub(crate) struct SqlOptions {
 
     /// Set how files are read: --option delimiter=';' for all tables, --option posts.delimiter=';' for one. May be
     /// given several times. CSV has delimiter, has_header=false, encoding, quote, escape, comment, nulls=N/A,- (strings
-    /// that mean NULL), types (of some columns), decimal and thousands (the separators of numbers), union_by_name and
-    /// truncated_rows=true. CSV and JSON have on_bad_row=skip, schema_infer_max_rec and compression. JSON has
-    /// newline_delimited. CREATE EXTERNAL TABLE takes the same names in OPTIONS (delimiter ';').
+    /// that mean NULL), types (of some columns), decimal and thousands (the separators of numbers), union_by_name,
+    /// allow_merged_rows and truncated_rows=true. CSV and JSON have on_bad_row=skip, schema_infer_max_rec and
+    /// compression. JSON has newline_delimited. Folders have ignore_other_extensions=true. With on_bad_file=skip,
+    /// corrupt and truncated files of any format are left out. CREATE EXTERNAL TABLE takes the same names in OPTIONS
+    /// (delimiter ';').
     #[arg(long = "option", value_name = "[TABLE.]NAME=VALUE", requires = "tables")]
     table_options: Vec<String>,
 

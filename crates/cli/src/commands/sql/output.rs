@@ -189,6 +189,7 @@ impl RowWriter {
             RowFormat::Parquet => {
                 let compression = Compression::ZSTD(ZstdLevel::default());
                 let properties = WriterProperties::builder().set_compression(compression).build();
+                let schema = starling_frame::schema_without_empty_structs(&schema);
                 FormatWriter::Parquet(Box::new(ArrowWriter::try_new(out, schema, Some(properties))?))
             }
         };
@@ -208,7 +209,9 @@ impl RowWriter {
             }
             FormatWriter::Csv(writer) => writer.write(batch).map_err(from_arrow_error),
             FormatWriter::Json(writer) => writer.write(batch).map_err(from_arrow_error),
-            FormatWriter::Parquet(writer) => Ok(writer.write(batch)?),
+            FormatWriter::Parquet(writer) => {
+                Ok(writer.write(&starling_frame::without_empty_structs(batch).map_err(from_arrow_error)?)?)
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use starling_core::explain::{Explanation, Why};
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{JobId, TaskId, WorkerId};
 use starling_core::protocol::ClientMessage::Base;
-use starling_core::protocol::Envelope;
+use starling_core::protocol::{ClientMessage, ClientReply, StateReason, TaskExplanation};
 use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
 use starling_runtime::task::{Call, ClientError, Entries, Future, Graph, ResultSource, TaskDef, key};
@@ -52,25 +52,40 @@ fn submit(client: &Arc<JobClient>, call: Call<u64>) -> Future<u64> {
     Future::new(client.submit(call.into_parts().unwrap(), 5), Arc::clone(client) as Arc<dyn ResultSource>)
 }
 
-/// Takes the queue, and returns its messages without the tasks.
+fn base_message(message: ClientMessage) -> Option<FromClient> {
+    let ClientMessage::Base(message) = message else { return None };
+    Some(message)
+}
+
+/// Takes the queue, and returns its base messages without the tasks.
 fn queued_messages(client: &JobClient) -> Vec<FromClient> {
     let queue = std::mem::take(&mut client.lock().queue);
     let messages = queue.into_iter().filter_map(|queued| match queued {
-        Queued::Message(message) => message.into_v10(),
+        Queued::Message(message) => base_message(message),
         _ => None,
     });
     messages.collect()
 }
 
-/// Resumes the job, and returns the first messages of the new link in the released wire format.
+/// Resumes the job, and returns the base messages that the new link begins with.
 fn resume(client: &JobClient, early: Vec<ToClient>) -> Vec<FromClient> {
-    client.resume(early.into_iter().map(Into::into).collect()).into_iter().filter_map(Envelope::into_v10).collect()
+    client.resume(early.into_iter().map(Into::into).collect()).into_iter().filter_map(base_message).collect()
 }
 
-/// Waits until a message is queued, and returns it.
+/// Waits until a base message is queued, and returns it.
 async fn next_message(client: &JobClient) -> FromClient {
     loop {
-        if let Some(message) = queued_messages(client).pop() {
+        if let Some(message) = base_message(next_envelope(client).await) {
+            return message;
+        }
+    }
+}
+
+/// Waits until a message is queued, and returns the last one.
+async fn next_envelope(client: &JobClient) -> ClientMessage {
+    loop {
+        let queue = std::mem::take(&mut client.lock().queue);
+        if let Some(Queued::Message(message)) = queue.into_iter().rfind(|queued| matches!(queued, Queued::Message(_))) {
             return message;
         }
         tokio::task::yield_now().await;
@@ -100,13 +115,13 @@ async fn a_reply_is_matched_to_its_request_by_token() {
         panic!("unexpected request")
     };
     assert_eq!(requested, task);
-    let explanation = |name: &str| Explanation { task, name: name.into(), why: Why::Forgotten };
+    let explanation = |name: &str| TaskExplanation { task, name: name.into(), why: StateReason::Base(Why::Forgotten) };
     client.handle(vec![
-        ToClient::Explained { token: token + 1, explanation: explanation("wrong") },
-        ToClient::Explained { token, explanation: explanation("right") },
-        ToClient::Explained { token, explanation: explanation("duplicate") },
+        ClientReply::Explained { token: token + 1, explanation: explanation("wrong") },
+        ClientReply::Explained { token, explanation: explanation("right") },
+        ClientReply::Explained { token, explanation: explanation("duplicate") },
     ]);
-    assert_eq!(pending.await.unwrap(), Ok(explanation("right")));
+    assert_eq!(pending.await.unwrap(), Ok(Explanation::from(explanation("right"))));
     assert!(client.lock().pending_requests.is_empty());
 }
 
@@ -320,7 +335,7 @@ fn take_sendable(client: &JobClient) -> Option<(usize, Vec<FromClient>)> {
                 tasks += 1;
                 client.lock().sent = spec.task.index + 1;
             }
-            Queued::Message(message) => messages.extend(message.into_v10()),
+            Queued::Message(message) => messages.extend(base_message(message)),
             Queued::Release(_) | Queued::Scatter { .. } => panic!("nothing else was queued"),
         }
     }

@@ -473,19 +473,19 @@ async fn a_cancellation_can_be_retried_after_a_ledger_failure() {
         let outcome = loop {
             let message = tokio::select! {
                 outcome = &mut cancelling => break outcome.unwrap(),
-                message = next_message(&client) => message,
+                message = next_envelope(&client) => message,
             };
             client.handle(vec![match message {
-                _ if let Some((token, _)) = message.as_cancel_any_job() => {
+                ClientMessage::CancelAnyJob { token, .. } => {
                     let problem = if is_kept { "" } else { "there is no job 70" }.to_owned();
                     ToClient::Done { token, moved: std::mem::take(&mut unfinished), problem }
                 }
-                FromClient::Jobs { token } => {
+                Base(FromClient::Jobs { token }) => {
                     let job = JobSummary { job: DETACHED, is_detached: true, queued: unfinished, ..Default::default() };
                     ToClient::Jobs { token, jobs: is_kept.then_some(job).into_iter().collect() }
                 }
-                FromClient::Kept { token, .. } => ToClient::Kept { token, tasks: is_kept.then(Vec::new) },
-                FromClient::Forget { token, .. } => {
+                Base(FromClient::Kept { token, .. }) => ToClient::Kept { token, tasks: is_kept.then(Vec::new) },
+                Base(FromClient::Forget { token, .. }) => {
                     is_kept = !problem.is_empty();
                     unfinished *= u64::from(is_kept);
                     ToClient::Done { token, moved: 0, problem: problem.to_owned() }

@@ -5,7 +5,7 @@ use crate::coordination::{
     Ask, Change, Coordination, Event, FromSession, LeaseName, LinkId, Outcome, Read, Refused, ToSession,
 };
 use crate::ids::{Term, Time};
-use crate::ledger::{Entry, Ledger};
+use crate::protocol::{LedgerEntry, LedgerState};
 
 fn leases(env: &mut Env, link: LinkId, number: u64, of: LeaseName) -> u64 {
     match env.get(link, number, Ask::Read(Read::Leases(of))) {
@@ -160,8 +160,8 @@ fn expired_session_is_rejected_and_a_new_one_is_accepted() {
 #[test]
 fn tokens_increase_across_cluster_foundings() {
     let founded = |term| {
-        let mut ledger = Ledger::default();
-        ledger.apply(Entry::Founded(term));
+        let mut ledger = LedgerState::default();
+        ledger.apply(LedgerEntry::Founded(term));
         let mut env = Env::of(Coordination::clone(&ledger.coordination), Time(0));
         let a = env.session(1);
         env.ask(a, 1, acquire("l"));

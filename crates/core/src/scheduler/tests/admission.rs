@@ -2,7 +2,8 @@
 
 use super::env::{Env, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, TaskId, WorkerId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker};
 
@@ -92,7 +93,7 @@ fn full_backlog_rejects_and_a_disconnect_clears_it() {
     env.submit(many(1_000_004));
     let lines = env.take();
     assert!(lines.len() == 1 && lines[0].starts_with("c0 < rejected: the scheduler's limit of 4 tasks"), "{lines:?}");
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     assert_eq!(env.scheduler.counts().total(), 0);
     assert_eq!(env.scheduler.state(task(4)), TaskState::Forgotten);
 }
@@ -152,7 +153,7 @@ fn backlogged_scatters_are_freed_when_the_client_disconnects() {
     env.client(0, FromClient::Scattered { job: JobId(7), values: values.clone() });
     env.client(0, FromClient::Scattered { job: JobId(0), values });
     env.expect(&[]);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     let lines = env.take();
     let freed: Vec<&String> = lines.iter().filter(|line| line.contains("free")).collect();
     assert_eq!(freed, ["w1 < free 4"]);
@@ -173,7 +174,7 @@ fn tasks_sent_ahead_of_a_suspended_one_do_not_block_its_submissions() {
 fn oversized_submission_does_not_block_other_clients() {
     let mut env = small_limit_env();
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         env.client(1, FromClient::OpenJob { name: "other".into(), token: 0 });
         env.submit((0..4).map(|index| spec(index, &[])).collect());
         env.submit((4..1_000_006).map(|index| spec(index, &[])).collect());
@@ -209,7 +210,7 @@ fn nested_submissions_have_their_own_limit() {
         FromClient::Submit { job: JobId(1), token: 9, kinds: vec![], tasks }
     };
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         env.client(1, FromClient::ForTasks);
         env.client(1, FromClient::OpenJob { name: "tasks on worker 1".into(), token: 0 });
         env.submit((0..4).map(|index| spec(index, &[])).collect());

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use super::env::{Env, spec, task};
 use crate::allocation::{CORES, GPU, declare_devices, declare_shared_cores};
 use crate::ids::{Attempt, NodeId, WorkerId};
-use crate::protocol::{Input, V11};
+use crate::protocol::Input;
 use crate::scheduler::TaskState;
 use crate::spec::{Amount, Requirements, TaskSpec};
 use crate::splitmix::SplitMix64;
-use crate::wire::{FromWorker, ToWorker, WorkerInfo};
+use crate::wire::{FromWorker, PROTOCOL_VERSION, ToWorker, WorkerInfo};
 
 fn join(env: &mut Env, worker: u32, nthreads: u32, devices: u64, protocol: u32) {
     let (node, name) = (NodeId([worker as u8; 32]), format!("worker {worker}"));
@@ -35,19 +35,19 @@ fn computes(env: &mut Env) -> Vec<String> {
 fn a_task_with_cores_needs_a_current_worker_with_as_many_threads() {
     let mut env = Env::with(&[], |_| {});
     join(&mut env, 1, 8, 0, 10);
-    join(&mut env, 2, 2, 0, V11);
+    join(&mut env, 2, 2, 0, PROTOCOL_VERSION);
     env.submit(vec![request(0, 4, 0)]);
     let explanation = env.scheduler.explain(task(0)).to_string();
     assert!(explanation.contains("earlier release"), "{explanation}");
     assert!(explanation.contains("has 2 threads, and the task takes 4 cores"), "{explanation}");
-    join(&mut env, 3, 4, 0, V11);
+    join(&mut env, 3, 4, 0, PROTOCOL_VERSION);
     assert_eq!(computes(&mut env), ["w3 < compute 0#1"]);
 }
 
 #[test]
 fn a_task_with_cores_fills_its_worker() {
     let mut env = Env::with(&[], |_| {});
-    join(&mut env, 1, 4, 0, V11);
+    join(&mut env, 1, 4, 0, PROTOCOL_VERSION);
     env.submit((0..4).map(|index| request(index, 4, 0)).collect());
     assert_eq!(computes(&mut env), ["w1 < compute 0#1", "w1 < compute 1#1"]);
 }
@@ -55,7 +55,7 @@ fn a_task_with_cores_fills_its_worker() {
 #[test]
 fn fractions_do_not_starve_a_task_that_needs_a_whole_device() {
     let mut env = Env::with(&[], |_| {});
-    join(&mut env, 1, 8, 1, V11);
+    join(&mut env, 1, 8, 1, PROTOCOL_VERSION);
     env.submit(vec![request(0, 0, 500), request(1, 0, 500), request(2, 0, 1000), request(3, 0, 500)]);
     assert_eq!(computes(&mut env), ["w1 < compute 0#1", "w1 < compute 1#1"]);
     env.finish(1, 0, 1);
@@ -65,7 +65,7 @@ fn fractions_do_not_starve_a_task_that_needs_a_whole_device() {
 #[test]
 fn a_task_that_waits_for_a_device_does_not_block_the_subtask_of_its_user() {
     let mut env = Env::with(&[], |_| {});
-    join(&mut env, 1, 8, 1, V11);
+    join(&mut env, 1, 8, 1, PROTOCOL_VERSION);
     env.submit(vec![request(0, 0, 500), request(1, 0, 1000), request(2, 0, 500)]);
     assert_eq!(computes(&mut env), ["w1 < compute 0#1", "w1 < compute 1#1"]);
     env.worker(1, FromWorker::Suspended { task: task(0), attempt: Attempt(1) });
@@ -75,9 +75,9 @@ fn a_task_that_waits_for_a_device_does_not_block_the_subtask_of_its_user() {
 #[test]
 fn a_task_that_waits_for_a_device_moves_to_an_unused_one() {
     let mut env = Env::with(&[], |_| {});
-    join(&mut env, 1, 8, 1, V11);
+    join(&mut env, 1, 8, 1, PROTOCOL_VERSION);
     env.submit(vec![request(0, 0, 500), request(1, 0, 1000)]);
-    join(&mut env, 2, 8, 1, V11);
+    join(&mut env, 2, 8, 1, PROTOCOL_VERSION);
     env.take();
     env.tick_after(1);
     env.expect(&["w1 < steal 1#1"]);
@@ -92,8 +92,8 @@ fn random_requests_all_finish() {
         let mut random = SplitMix64::new(seed);
         let mut below = |limit: u64| random.next_u64() % limit;
         let mut env = Env::with(&[], |_| {});
-        join(&mut env, 1, 4, 2, V11);
-        (2..4).for_each(|worker| join(&mut env, worker, 1 + below(4) as u32, below(3), V11));
+        join(&mut env, 1, 4, 2, PROTOCOL_VERSION);
+        (2..4).for_each(|worker| join(&mut env, worker, 1 + below(4) as u32, below(3), PROTOCOL_VERSION));
         let (mut submitted, mut assigned) = (0, Vec::new());
         while submitted < 30 || !assigned.is_empty() {
             let position = below(assigned.len().max(1) as u64) as usize;
@@ -141,7 +141,7 @@ fn a_worker_that_shares_cores_accepts_a_task_with_more_cores_than_it_has_threads
     let mut env = Env::with(&[], |_| {});
     let mut info = WorkerInfo { node: NodeId([1; 32]), nthreads: 2, ..WorkerInfo::default() };
     declare_shared_cores(&mut info.resources, 4);
-    env.input(Input::WorkerJoined { worker: WorkerId(1), info, protocol: V11 });
+    env.input(Input::WorkerJoined { worker: WorkerId(1), info, protocol: PROTOCOL_VERSION });
     env.submit(vec![request(0, 5, 0), request(1, 4, 0)]);
     assert_eq!(computes(&mut env), ["w1 < compute 1#1"]);
 }

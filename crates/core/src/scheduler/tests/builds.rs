@@ -9,14 +9,14 @@ use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, Term, Time, WorkerId}
 use crate::label::Label;
 use crate::ledger::{KeptEntry, KeptLabels};
 use crate::protocol::{
-    ClientMessage, Input, InputItem, KindDifference, Outputs, V14, V15, WorkerOrder, missing_inner_function,
+    ClientMessage, Input, InputItem, KindDifference, Outputs, V14, WorkerOrder, missing_inner_function,
 };
 use crate::record::{Encoder, Header, Reader};
 use crate::scheduler::kinds::EXTRA_KINDS_MAX;
-use crate::scheduler::{Config, Event, TaskState};
+use crate::scheduler::{Config, TaskState};
 use crate::spec::{Amount, Requirements, TaskSpec};
 use crate::splitmix::SplitMix64;
-use crate::wire::{FromClient, FromWorker, KeptName, KindInfo, ToWorker, WorkerInfo};
+use crate::wire::{FromClient, FromWorker, KeptName, KindInfo, PROTOCOL_VERSION, ToWorker, WorkerInfo};
 
 /// The functions of the scheduler's binary.
 const WORK: KindId = KindId(1);
@@ -39,7 +39,7 @@ fn joining(worker: u32, kinds: &[KindId], protocol: u32) -> [Input; 2] {
 }
 
 fn join(env: &mut Env, worker: u32, kinds: &[KindId]) {
-    joining(worker, kinds, V15).into_iter().for_each(|input| env.input(input));
+    joining(worker, kinds, PROTOCOL_VERSION).into_iter().for_each(|input| env.input(input));
 }
 
 fn declare(env: &mut Env, client: u32, kinds: Vec<KindInfo>) {
@@ -149,7 +149,7 @@ fn a_client_restores_labelled_tasks_before_their_worker_registers() {
     env.client(1, FromClient::Labels { labels: vec![label.clone()] });
     env.restore(1, vec![call(label.kind(), 0, &[])], 1);
     env.join(1, 1);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert_eq!(env.state(0), TaskState::NoWorker);
     env.discarding_effects(|_| {});
     join(&mut env, 2, &[WORK, NEW]);
@@ -162,11 +162,12 @@ fn a_kept_task_waits_for_a_worker_that_has_its_function() {
     let tasks = vec![TaskSpec { kind: NEW, ..intermediate(0, &[]) }, intermediate(1, &[0])];
     let labels = vec![Label { function: NEW, text: "report".into() }];
     let mut env = Env::recovering(Term(1), |_| {});
-    env.event(Event::RestoredLabels(Arc::new(KeptLabels { name: name.clone(), job, labels, tasks: vec![(0, 0)] })));
+    let labels = Arc::new(KeptLabels { name: name.clone(), job, labels, tasks: vec![(0, 0)] });
+    env.input(Input::RestoredLabels { labels, weight: None });
     let entry = KeptEntry { name, job, label: "job".into(), tasks, values: vec![], wanted: vec![1] };
-    env.event(Event::Restored(Arc::new(entry)));
+    env.input(Input::Restored(Arc::new(entry)));
     env.join(1, 1);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert_eq!((env.state(0), env.scheduler.explain(task(0)).name), (TaskState::NoWorker, "report".to_owned()));
     join(&mut env, 2, &[WORK, NEW]);
     assert_eq!(computed(&mut env), ["w2 < compute 0#t1.1", "w2 < compute 1#t1.1 (0@2)"]);
@@ -284,7 +285,7 @@ impl RecordedCluster {
     }
 
     fn join(&mut self, worker: u32, kinds: Vec<KindId>) {
-        joining(worker, &kinds, V15).into_iter().for_each(|input| self.apply(input));
+        joining(worker, &kinds, PROTOCOL_VERSION).into_iter().for_each(|input| self.apply(input));
         self.workers.insert(WorkerId(worker), kinds);
     }
 

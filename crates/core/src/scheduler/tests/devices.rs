@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::env::{Env, spec, task};
 use crate::allocation::{GPU, declare_devices};
 use crate::ids::{Attempt, NodeId, WorkerId};
-use crate::protocol::{Input, V11};
+use crate::protocol::{Input, WorkerMessage};
 use crate::spec::{Amount, Requirements};
-use crate::wire::{FromWorker, PinKind, WorkerInfo};
+use crate::wire::{FromWorker, PROTOCOL_VERSION, PinKind, WorkerInfo};
 
 /// This many workers, each with one device and one thread.
 fn with_workers(count: u8) -> Env {
@@ -15,7 +15,7 @@ fn with_workers(count: u8) -> Env {
     for worker in 1..=count {
         let mut info = WorkerInfo { node: NodeId([worker; 32]), nthreads: 1, ..WorkerInfo::default() };
         declare_devices(&mut info.resources, &["0".to_owned()]);
-        env.input(Input::WorkerJoined { worker: WorkerId(worker.into()), info, protocol: V11 });
+        env.input(Input::WorkerJoined { worker: WorkerId(worker.into()), info, protocol: PROTOCOL_VERSION });
     }
     env
 }
@@ -47,7 +47,7 @@ fn actors_go_to_the_devices_of_different_workers() {
     let mut env = with_workers(2);
     env.discarding_effects(|env| {
         submit(env, 0, 1000);
-        env.worker(1, FromWorker::pin(task(0), Some(PinKind::Handle)));
+        env.worker(1, WorkerMessage::Pin { task: task(0), kind: Some(PinKind::Handle) });
         env.finish(1, 0, 1);
     });
     submit(&mut env, 1, 1000);

@@ -8,15 +8,16 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::explain::Explanation;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
-use crate::ledger::Entry;
-use crate::protocol::{ClientReply, Envelope, Input, LedgerEntry, Outputs};
-use crate::scheduler::{Config, Effects, Event, Scheduler, TaskState};
+use crate::protocol::{ClientMessage, ClientReply, Input, LedgerEntry, Outputs, WorkerMessage, WorkerOrder};
+use crate::scheduler::{Config, Scheduler, TaskState};
 use crate::spec::{Amount, TaskOptions, TaskSpec};
 use crate::task_stream::StreamPage;
 use crate::wire::{
-    FromClient, FromWorker, Inventory, KindInfo, ListedOutput, ResultAt, StillRunning, ToClient, ToWorker, WorkerInfo,
+    FromClient, FromWorker, Inventory, KindInfo, ListedOutput, PROTOCOL_VERSION, ResultAt, StillRunning, ToClient,
+    ToWorker, WorkerInfo,
 };
 
 /// The number of workers that may be lost while they run a task, in these tests.
@@ -24,14 +25,12 @@ pub(super) const ALLOWED_FAILURES: u32 = 2;
 
 pub(super) struct Env {
     pub(super) scheduler: Scheduler,
-    effects: Effects,
+    effects: Outputs,
     next_token: u64,
     /// The time of the next events, in microseconds.
     pub(super) now_us: u64,
     /// The warnings for clients and for the log.
     pub(super) warnings: Vec<String>,
-    /// The entries for the ledger that protocol 10 lacks.
-    pub(super) new_entries: Vec<LedgerEntry>,
 }
 
 /// The report of a worker that holds a copy of an output and has received all messages.
@@ -85,11 +84,10 @@ impl Env {
         change(&mut config);
         Env {
             scheduler: Scheduler::new(config),
-            effects: Effects::default(),
+            effects: Outputs::default(),
             next_token: 100,
             now_us: 0,
             warnings: Vec::new(),
-            new_entries: Vec::new(),
         }
     }
 
@@ -114,51 +112,38 @@ impl Env {
     }
 
     fn populated(mut self, nthreads: &[u32]) -> Env {
-        self.event(Event::ClientJoined { client: ClientId(0) });
+        self.input(Input::ClientJoined { client: ClientId(0) });
         self.client(0, FromClient::OpenJob { name: "job".into(), token: 0 });
         for (worker, nthreads) in (1..).zip(nthreads) {
             self.join(worker, *nthreads);
         }
-        self.effects = Effects::default();
+        self.effects = Outputs::default();
         self
     }
 
-    pub(super) fn event(&mut self, event: Event) {
-        let event = match event {
-            Event::FromClient { client, message } => Event::FromClient { client, message: round_trip(&message) },
-            Event::FromWorker { worker, message } => Event::FromWorker { worker, message: round_trip(&message) },
-            other => other,
-        };
-        self.input(Input::from_v10(event));
-    }
-
     pub(super) fn input(&mut self, input: Input) {
-        let mut outputs = Outputs::default();
-        self.scheduler.apply(Time(self.now_us), round_trip(&input), &mut outputs);
+        self.scheduler.apply(Time(self.now_us), round_trip(&input), &mut self.effects);
         self.scheduler.check_invariants();
-        for (client, message) in &outputs.to_clients {
-            if let ClientReply::Warning { text } = round_trip(message) {
-                self.warnings.push(format!("c{} < {text}", client.0));
-            }
-        }
-        self.warnings.append(&mut outputs.warnings);
-        let is_new = |entry: &LedgerEntry| entry.clone().into_v10().is_none();
-        self.new_entries.extend(outputs.to_log.iter().map(round_trip).filter(is_new));
-        outputs.drain_into_v10(&mut self.effects);
+        self.effects.to_clients.retain(|(client, message)| {
+            let ClientReply::Warning { text } = message else { return true };
+            self.warnings.push(format!("c{} < {text}", client.0));
+            false
+        });
+        self.warnings.append(&mut self.effects.warnings);
     }
 
-    pub(super) fn client(&mut self, client: u32, message: FromClient) {
-        self.event(Event::FromClient { client: ClientId(client), message });
+    pub(super) fn client(&mut self, client: u32, message: impl Into<ClientMessage>) {
+        self.input(Input::FromClient { client: ClientId(client), message: message.into() });
     }
 
-    pub(super) fn worker(&mut self, worker: u32, message: FromWorker) {
-        self.event(Event::FromWorker { worker: WorkerId(worker), message });
+    pub(super) fn worker(&mut self, worker: u32, message: impl Into<WorkerMessage>) {
+        self.input(Input::FromWorker { worker: WorkerId(worker), message: message.into() });
     }
 
     pub(super) fn join(&mut self, worker: u32, nthreads: u32) {
         let node = NodeId([worker as u8; 32]);
         let info = WorkerInfo { node, name: format!("worker {worker}"), nthreads, ..WorkerInfo::default() };
-        self.event(Event::WorkerJoined { worker: WorkerId(worker), info });
+        self.input(Input::WorkerJoined { worker: WorkerId(worker), info, protocol: PROTOCOL_VERSION });
     }
 
     /// Adds a worker with one thread and these resources, written as `gpu=1`.
@@ -169,13 +154,13 @@ impl Env {
         let node = NodeId([worker as u8; 32]);
         let (name, host) = (format!("worker {worker}"), format!("host {worker}"));
         let info = WorkerInfo { node, name, host, nthreads: 1, memory_limit: 0, resources };
-        self.event(Event::WorkerJoined { worker: WorkerId(worker), info });
+        self.input(Input::WorkerJoined { worker: WorkerId(worker), info, protocol: PROTOCOL_VERSION });
     }
 
     /// Advances the clock.
     pub(super) fn tick_after(&mut self, micros: u64) {
         self.now_us += micros;
-        self.event(Event::Tick);
+        self.input(Input::Tick);
     }
 
     pub(super) fn steal_answer(&mut self, worker: u32, index: u32, attempt: u32, given: bool) {
@@ -189,7 +174,7 @@ impl Env {
     }
 
     pub(super) fn lose(&mut self, worker: u32) {
-        self.event(Event::WorkerLost { worker: WorkerId(worker) });
+        self.input(Input::WorkerLost { worker: WorkerId(worker), blames_tasks: true });
     }
 
     /// Submits tasks. The answer `c0 < accepted` or `c0 < rejected` stays among the effects.
@@ -220,7 +205,7 @@ impl Env {
     /// Reports that a task's process has died.
     pub(super) fn end_process(&mut self, worker: u32, index: u32, attempt: u32) {
         let failure = TaskFailure { cause: FailureCause::process_ended("it was killed".into()), ..failure(index) };
-        self.worker(worker, FromWorker::Failed { task: task(index), attempt: Attempt(attempt), failure });
+        self.worker(worker, WorkerMessage::failed(task(index), Attempt(attempt), failure));
     }
 
     pub(super) fn missing(&mut self, worker: u32, index: u32, attempt: u32, missing: &[(u32, &[u32])]) {
@@ -255,7 +240,7 @@ impl Env {
 
     /// Adds a client that resumes job 0.
     pub(super) fn resume(&mut self, client: u32) {
-        self.event(Event::ClientJoined { client: ClientId(client) });
+        self.input(Input::ClientJoined { client: ClientId(client) });
         self.client(client, FromClient::Resume { token: 7, job: JobId(0), name: "job".into() });
     }
 
@@ -279,38 +264,42 @@ impl Env {
     }
 
     /// Returns the entries for the ledger since the last call.
-    pub(super) fn take_to_log(&mut self) -> Vec<Entry> {
+    pub(super) fn take_to_log(&mut self) -> Vec<LedgerEntry> {
         std::mem::take(&mut self.effects.to_log).iter().map(round_trip).collect()
     }
 
     /// Returns all effects since the last call, in order. Entries for the ledger stay.
     pub(super) fn take(&mut self) -> Vec<String> {
         let to_log = std::mem::take(&mut self.effects.to_log);
-        let effects = std::mem::replace(&mut self.effects, Effects { to_log, ..Effects::default() });
+        let effects = std::mem::replace(&mut self.effects, Outputs { to_log, ..Outputs::default() });
         let workers = effects
             .to_workers
             .iter()
-            .map(|(worker, message)| format!("w{} < {}", worker.0, describe_to_worker(&round_trip(message))));
+            .map(|(worker, message)| format!("w{} < {}", worker.0, describe_order(&round_trip(message))));
         let clients = effects
             .to_clients
             .iter()
-            .map(|(client, message)| format!("c{} < {}", client.0, describe_to_client(&round_trip(message))));
+            .map(|(client, message)| format!("c{} < {}", client.0, describe_reply(&round_trip(message))));
         workers.chain(clients).collect()
     }
 
-    /// Returns the messages to workers since the last call.
+    /// Returns the base messages to workers since the last call.
     pub(super) fn take_to_workers(&mut self) -> Vec<ToWorker> {
         let effects = std::mem::take(&mut self.effects);
-        effects.to_workers.iter().map(|(_, message)| round_trip(message)).collect()
+        let base_message = |(_, order)| match round_trip(&order) {
+            WorkerOrder::Base(message) => Some(message),
+            _ => None,
+        };
+        effects.to_workers.into_iter().filter_map(base_message).collect()
     }
 
     /// Returns the page of the task stream that client 0 gets from this number on.
     pub(super) fn stream(&mut self, since: u64) -> StreamPage {
-        self.effects = Effects::default();
+        self.effects = Outputs::default();
         self.client(0, FromClient::TaskStream { token: 5, since });
         let effects = std::mem::take(&mut self.effects);
         match effects.to_clients.iter().map(|(client, message)| (client.0, round_trip(message))).next() {
-            Some((0, ToClient::TaskStream { token: 5, page })) => *page,
+            Some((0, ClientReply::Base(ToClient::TaskStream { token: 5, page }))) => *page,
             other => panic!("not a page: {other:?}"),
         }
     }
@@ -323,7 +312,7 @@ impl Env {
     /// Runs a setup step and discards its effects, which another test asserts.
     pub(super) fn discarding_effects(&mut self, act: impl FnOnce(&mut Env)) {
         act(self);
-        self.effects = Effects::default();
+        self.effects = Outputs::default();
     }
 }
 
@@ -341,6 +330,17 @@ fn show_attempt(attempt: Attempt) -> String {
 
 fn show_ids(ids: impl IntoIterator<Item = WorkerId>) -> String {
     ids.into_iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(",")
+}
+
+fn describe_order(order: &WorkerOrder) -> String {
+    match order {
+        WorkerOrder::Base(message) => describe_to_worker(message),
+        WorkerOrder::DescribeSet { set, .. } => format!("describe set {}", show(*set)),
+        WorkerOrder::UpdateSet { set, .. } => format!("update set {}", show(*set)),
+        WorkerOrder::ForgetSet { set } => format!("forget set {}", show(*set)),
+        WorkerOrder::Warning { .. } => "warning".into(),
+        other => format!("{other:?}"),
+    }
 }
 
 fn describe_to_worker(message: &ToWorker) -> String {
@@ -382,6 +382,15 @@ fn describe_to_worker(message: &ToWorker) -> String {
     }
 }
 
+fn describe_reply(reply: &ClientReply) -> String {
+    match reply {
+        ClientReply::Base(message) => describe_to_client(message),
+        ClientReply::Explained { explanation, .. } => format!("explained: {}", Explanation::from(explanation.clone())),
+        ClientReply::Demand { demand, .. } => format!("report: {demand:?}"),
+        other => format!("{other:?}"),
+    }
+}
+
 fn describe_to_client(message: &ToClient) -> String {
     match message {
         ToClient::Worker { worker, .. } => format!("worker {}", worker.0),
@@ -400,9 +409,8 @@ fn describe_to_client(message: &ToClient) -> String {
             format!("finished {}: {nbytes} bytes at {}", show(*task), show_ids(workers.iter().copied()))
         }
         ToClient::Failed { task, failure } => format!("failed {}: {failure}", show(*task)),
-        ToClient::Explained { explanation, .. } => format!("explained: {explanation}"),
+        ToClient::Explained { .. } => panic!("explanations are sent as `ClientReply::Explained`"),
         ToClient::Done { moved, problem, .. } => format!("done: {moved} moved{problem}"),
-        ToClient::Report { report, .. } if let Some(demand) = report.as_demand() => format!("report: {demand:?}"),
         ToClient::Report { report, .. } => format!("report: {report:?}"),
         ToClient::Jobs { jobs, .. } => format!("jobs: {jobs:?}"),
         ToClient::Kept { tasks, .. } => format!("kept: {tasks:?}"),

@@ -6,7 +6,7 @@ use super::env::{Env, spec, task};
 use crate::explain::Why;
 use crate::ids::{Attempt, WorkerId};
 use crate::protocol::{Input, WorkerMessage};
-use crate::scheduler::{Event, TaskState};
+use crate::scheduler::TaskState;
 use crate::spec::{Requirements, TaskSpec};
 use crate::wire::{FromClient, FromWorker, WorkerStatus};
 
@@ -77,7 +77,7 @@ fn process_deaths_and_manual_retries_also_change_worker() {
 #[test]
 fn a_record_of_protocol_10_retries_on_the_same_worker() {
     let mut env = Env::new(&[1, 1]);
-    env.event(Event::OfProtocol(10));
+    env.input(Input::OfProtocol(10));
     env.discarding_effects(|env| env.submit(vec![spec_with_retries(0, 1)]));
     env.fail(1, 0, 1);
     env.expect(&["w1 < compute 0#2"]);

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use super::env::{Env, spec};
 use crate::ids::{ClientId, JobId, TaskId, Term};
-use crate::ledger::Ledger;
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::{ClientMessage, Input, LedgerState};
+use crate::scheduler::TaskState;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker, KeptName, ToWorker};
 
@@ -18,7 +18,7 @@ fn with_clients(count: u32) -> Env {
 }
 
 fn join(env: &mut Env, client: u32) {
-    env.event(Event::ClientJoined { client: ClientId(client) });
+    env.input(Input::ClientJoined { client: ClientId(client) });
     env.client(client, FromClient::OpenJob { name: "other".into(), token: 0 });
     env.take();
 }
@@ -32,7 +32,7 @@ fn submit(env: &mut Env, client: u32, indices: Range<u32>, priority: i32) {
 }
 
 fn set_weight(env: &mut Env, client: u32, job: u32, weight: u32) {
-    env.client(client, FromClient::set_weight(JobId(job), weight.try_into().unwrap()));
+    env.client(client, ClientMessage::SetWeight { job: JobId(job), weight: weight.try_into().unwrap() });
 }
 
 fn weights(env: &Env) -> Vec<u32> {
@@ -95,7 +95,7 @@ fn more_jobs_than_a_sample_all_get_turns() {
 #[test]
 fn a_record_of_protocol_7_runs_in_the_order_of_submission() {
     let mut env = with_clients(2);
-    env.event(Event::OfProtocol(7));
+    env.input(Input::OfProtocol(7));
     [(0, 0..4), (1, 0..3), (0, 4..6)].into_iter().for_each(|(client, indices)| submit(&mut env, client, indices, 0));
     assert_eq!(run(&mut env, 9, 20_000), [0, 0, 0, 0, 1, 1, 1, 0, 0]);
 }
@@ -109,23 +109,22 @@ fn a_client_sets_only_the_weights_of_its_own_jobs() {
 
 #[test]
 fn the_ledger_keeps_a_weight_unless_the_client_brings_another() {
-    let (mut env, mut ledger) = (with_clients(1), Ledger::default());
+    let (mut env, mut ledger) = (with_clients(1), LedgerState::default());
     set_weight(&mut env, 0, 0, 300);
     submit(&mut env, 0, 0..1, 0);
     env.client(0, FromClient::Keep { token: 5, name: KeptName::Job(JobId(0)), job: JobId(0), wanted: vec![0] });
     while let Some(entry) = env.take_to_log().pop() {
         ledger.apply(entry.clone());
-        env.event(Event::Logged(entry));
+        env.input(Input::Logged(entry));
     }
     for client_weight in [None, Some(2)] {
         let mut env = Env::recovering(Term(1), |_| {});
-        ledger.kept.values().cloned().for_each(|kept| env.event(Event::Restored(kept)));
-        ledger.labels.values().cloned().for_each(|labels| env.event(Event::RestoredLabels(labels)));
+        ledger.restored().into_iter().for_each(|input| env.input(input));
         if let Some(weight) = client_weight {
             env.resume(0);
             set_weight(&mut env, 0, 0, weight);
         }
-        env.event(Event::Recovered);
+        env.input(Input::Recovered);
         assert_eq!(weights(&env), [client_weight.unwrap_or(300)]);
     }
 }
@@ -136,7 +135,7 @@ fn any_client_cancels_a_job_with_its_backlog() {
     join(&mut env, 1);
     submit(&mut env, 0, 0..3, 0);
     submit(&mut env, 0, 3..5, 0);
-    env.client(1, FromClient::cancel_any_job(9, JobId(0)));
+    env.client(1, ClientMessage::CancelAnyJob { token: 9, job: JobId(0) });
     assert_eq!(env.take().last().unwrap(), "c1 < done: 5 moved");
     assert_eq!(env.scheduler.counts().get(TaskState::Erred), 5);
 }
@@ -145,7 +144,7 @@ fn any_client_cancels_a_job_with_its_backlog() {
 fn a_scheduler_at_its_limit_admits_the_tasks_that_a_client_needs_for_its_share() {
     for (protocol, expected) in [(7, 0..=0), (10, 8..=11)] {
         let mut env = Env::with(&[1], |config| config.tasks_max = 30);
-        env.event(Event::OfProtocol(protocol));
+        env.input(Input::OfProtocol(protocol));
         join(&mut env, 1);
         [0..30, 30..60].into_iter().for_each(|indices| submit(&mut env, 0, indices, 0));
         (0..10).for_each(|batch| submit(&mut env, 1, 4 * batch..4 * batch + 4, 0));
@@ -160,14 +159,14 @@ fn a_scheduler_at_its_limit_admits_the_tasks_that_a_client_needs_for_its_share()
 fn cancelling_a_job_keeps_backlog_cancellations_of_other_jobs() {
     for (protocol, expected) in [(7, TaskState::Processing), (10, TaskState::Erred)] {
         let mut env = Env::with(&[1], |config| config.tasks_max = 3);
-        env.event(Event::OfProtocol(protocol));
+        env.input(Input::OfProtocol(protocol));
         env.client(0, FromClient::OpenJob { name: "second".into(), token: 0 });
         submit(&mut env, 0, 0..3, 0);
         let other = TaskId::new(JobId(1), 0);
         let tasks = vec![TaskSpec { task: other, ..spec(0, &[]) }];
         env.client(0, FromClient::Submit { job: JobId(1), token: 0, kinds: vec![], tasks });
         env.client(0, FromClient::Cancel { tasks: vec![other] });
-        env.client(0, FromClient::cancel_any_job(9, JobId(0)));
+        env.client(0, ClientMessage::CancelAnyJob { token: 9, job: JobId(0) });
         assert_eq!(env.scheduler.state(other), expected, "in protocol {protocol}");
     }
 }
@@ -177,9 +176,9 @@ fn a_cancellation_waits_for_the_recovery_and_is_always_answered() {
     let mut env = Env::recovering(Term(1), |_| {});
     env.resume(0);
     join(&mut env, 1);
-    [0, 5].into_iter().for_each(|job| env.client(1, FromClient::cancel_any_job(9, JobId(job))));
+    [0, 5].into_iter().for_each(|job| env.client(1, ClientMessage::CancelAnyJob { token: 9, job: JobId(job) }));
     env.expect(&[]);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     let answers = env.take();
     assert!(
         answers[0].ends_with("is reconnecting: try again") && answers[1].ends_with("there is no job 5"),

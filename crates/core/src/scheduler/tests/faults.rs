@@ -3,8 +3,9 @@
 use super::env::{ALLOWED_FAILURES, Env, intermediate, spec, task};
 use crate::failure::FailureCause;
 use crate::ids::{JobId, NodeId, WorkerId};
-use crate::scheduler::{Event, TaskState};
-use crate::wire::{FromClient, FromWorker};
+use crate::protocol::{Input, Outputs};
+use crate::scheduler::TaskState;
+use crate::wire::FromClient;
 
 const FAILURE_TEXT: &str = "on node 010101010101 failed: it broke";
 
@@ -98,7 +99,7 @@ fn blameless_worker_losses_do_not_count_against_a_task() {
     env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         for worker in 1..=9 {
-            env.event(Event::FromWorker { worker: WorkerId(worker), message: FromWorker::LOST_WITHOUT_BLAME });
+            env.input(Input::WorkerLost { worker: WorkerId(worker), blames_tasks: false });
             env.lose(worker);
             env.join(worker + 1, 1);
         }
@@ -290,13 +291,13 @@ fn long_lost_chain_is_recomputed_without_recursion() {
         let mut chain = vec![intermediate(0, &[])];
         chain.extend((1..last).map(|index| intermediate(index, &[index - 1])));
         chain.push(spec(last, &[last - 1]));
-        env.scheduler.handle(
+        env.scheduler.apply(
             crate::ids::Time(0),
-            crate::scheduler::Event::FromClient {
+            Input::FromClient {
                 client: crate::ids::ClientId(0),
-                message: FromClient::Submit { job: JobId(0), token: 0, kinds: vec![], tasks: chain },
+                message: FromClient::Submit { job: JobId(0), token: 0, kinds: vec![], tasks: chain }.into(),
             },
-            &mut crate::scheduler::Effects::default(),
+            &mut Outputs::default(),
         );
     });
     for index in 0..=last {
@@ -307,8 +308,8 @@ fn long_lost_chain_is_recomputed_without_recursion() {
             run_us: 1,
             inline: None,
         };
-        let event = crate::scheduler::Event::FromWorker { worker: WorkerId(1), message };
-        env.scheduler.handle(crate::ids::Time(0), event, &mut crate::scheduler::Effects::default());
+        let event = Input::FromWorker { worker: WorkerId(1), message: message.into() };
+        env.scheduler.apply(crate::ids::Time(0), event, &mut Outputs::default());
     }
     assert_eq!(env.state(last), TaskState::Memory);
     env.lose(1);
@@ -333,7 +334,7 @@ fn process_death_reruns_the_task_like_a_lost_worker() {
 #[test]
 fn process_death_fails_the_task_in_protocol_7() {
     let mut env = Env::new(&[1]);
-    env.event(crate::scheduler::Event::OfProtocol(7));
+    env.input(Input::OfProtocol(7));
     env.submit(vec![spec(0, &[])]);
     env.end_process(1, 0, 1);
     assert_eq!(env.state(0), TaskState::Erred);

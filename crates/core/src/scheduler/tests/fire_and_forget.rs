@@ -3,8 +3,7 @@
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, Term};
 use crate::protocol::{ClientMessage, Input, LedgerEntry, LedgerState};
-use crate::scheduler::{Event, TaskState};
-use crate::wire::FromClient;
+use crate::scheduler::TaskState;
 
 fn fire_and_forget(env: &mut Env, client: u32, tasks: &[u32]) {
     let message = ClientMessage::FireAndForget { tasks: tasks.iter().map(|index| task(*index)).collect() };
@@ -12,12 +11,12 @@ fn fire_and_forget(env: &mut Env, client: u32, tasks: &[u32]) {
 }
 
 fn disconnect_client(env: &mut Env) {
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
 }
 
 /// Commits the scheduler's new ledger entries.
 fn commit(env: &mut Env, ledger: &mut LedgerState) {
-    for entry in std::mem::take(&mut env.new_entries) {
+    for entry in env.take_to_log() {
         ledger.apply(entry.clone());
         env.input(Input::Logged(entry));
     }
@@ -30,12 +29,13 @@ fn disconnected_env() -> Env {
         env.join(1, 2);
         env.resume(0);
         env.restore(0, Vec::new(), 0);
-        env.event(Event::Recovered);
+        env.input(Input::Recovered);
         env.scatter(0, 10, &[1]);
         env.submit(vec![spec(1, &[0]), spec(2, &[0])]);
         fire_and_forget(env, 0, &[1, 2]);
-        disconnect_client(env);
     });
+    disconnect_client(&mut env);
+    env.take();
     env
 }
 
@@ -53,7 +53,7 @@ fn tasks_and_inputs_outlive_the_client_and_are_cleaned_up() {
     env.expect(&["w1 < compute 2#1 (0@1 1@1)"]);
     env.finish(1, 2, 1);
     env.expect(&["w1 < free 2", "w1 < free 1", "w1 < free 0"]);
-    assert!(env.scheduler.jobs().is_empty() && env.new_entries.is_empty());
+    assert!(env.scheduler.jobs().is_empty() && env.take_to_log().is_empty());
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn only_unfinished_tasks_of_own_jobs_are_marked() {
     env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[])]);
         env.finish(1, 0, 1);
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         fire_and_forget(env, 0, &[0, 9]);
         fire_and_forget(env, 1, &[1]);
         disconnect_client(env);
@@ -94,8 +94,8 @@ fn a_failure_without_a_client_is_logged() {
 #[test]
 fn another_client_can_cancel_them() {
     let mut env = disconnected_env();
-    env.discarding_effects(|env| env.event(Event::ClientJoined { client: ClientId(1) }));
-    env.client(1, FromClient::cancel_any_job(9, JobId(0)));
+    env.discarding_effects(|env| env.input(Input::ClientJoined { client: ClientId(1) }));
+    env.client(1, ClientMessage::CancelAnyJob { token: 9, job: JobId(0) });
     env.expect(&["w1 < cancel 1#1", "w1 < cancel 2#1", "w1 < free 0", "c1 < done: 2 moved"]);
     assert!(env.scheduler.jobs().is_empty() && env.warnings.is_empty());
 }
@@ -128,7 +128,7 @@ fn unfinished_tasks_continue_after_a_failover() {
         next.join(1, 2);
         next.inventory(1, &[(0, 0, 10)], &[(2, 1, false)]);
     });
-    next.event(Event::Recovered);
+    next.input(Input::Recovered);
     next.expect(&[]);
     assert_eq!([1, 2].map(|index| next.state(index)), [TaskState::Forgotten, TaskState::Processing]);
     next.finish(1, 2, 1);
@@ -143,7 +143,7 @@ fn completions_are_logged_until_they_are_committed() {
     for was_proposed in [false, true] {
         let mut env = disconnected_env();
         let refuse = |env: &mut Env| {
-            let entry = env.new_entries.pop().unwrap();
+            let entry = env.take_to_log().pop().unwrap();
             env.input(Input::NotLogged { entry, problem: "no quorum".to_owned(), was_proposed });
         };
         refuse(&mut env);
@@ -154,10 +154,10 @@ fn completions_are_logged_until_they_are_committed() {
         if was_proposed {
             refuse(&mut env);
             env.tick_after(50_000);
-            assert_eq!(env.new_entries, []);
+            assert_eq!(env.take_to_log(), []);
             env.tick_after(1_000_000);
         }
         let ended = was_proposed.then(|| LedgerEntry::FireAndForgetFinished(JobId(0), vec![1, 2]));
-        assert_eq!(env.new_entries, Vec::from_iter(ended));
+        assert_eq!(env.take_to_log(), Vec::from_iter(ended));
     }
 }

@@ -8,13 +8,15 @@ use proptest::prelude::*;
 use super::env::{Env, failure, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, WorkerId};
 use crate::label::Label;
-use crate::ledger::{Entry, KeptEntry};
-use crate::protocol::{ClientMessage, Envelope, Input, LedgerEntry};
+use crate::ledger::KeptEntry;
+use crate::protocol::{ClientMessage, Input, LedgerEntry, WorkerMessage};
 use crate::query::Query;
 use crate::scheduler::record::ProcessingPhase;
-use crate::scheduler::{Config, Event, TaskState};
+use crate::scheduler::{Config, TaskState};
 use crate::spec::{Amount, Requirements, TaskSpec};
-use crate::wire::{FromClient, FromWorker, Inventory, KeptName, PinKind, StillRunning, WorkerInfo, WorkerStatus};
+use crate::wire::{
+    FromClient, FromWorker, Inventory, KeptName, PROTOCOL_VERSION, PinKind, StillRunning, WorkerInfo, WorkerStatus,
+};
 
 /// The label of some tasks. Only some clients register it.
 fn label() -> Label {
@@ -36,6 +38,17 @@ fn any_attempt() -> impl Strategy<Value = Attempt> {
 
 fn any_worker() -> impl Strategy<Value = WorkerId> {
     prop_oneof![9 => (1..4u32).prop_map(WorkerId), 1 => any::<u32>().prop_map(WorkerId)]
+}
+
+fn worker_message() -> impl Strategy<Value = WorkerMessage> {
+    prop_oneof![
+        20 => from_worker().prop_map(|message| match message {
+            FromWorker::Failed { task, attempt, failure } => WorkerMessage::failed(task, attempt, failure),
+            other => other.into(),
+        }),
+        2 => any_task().prop_map(|task| WorkerMessage::Pin { task, kind: Some(PinKind::Local) }),
+        1 => any_task().prop_map(|task| WorkerMessage::Pin { task, kind: None }),
+    ]
 }
 
 fn from_worker() -> impl Strategy<Value = FromWorker> {
@@ -65,8 +78,6 @@ fn from_worker() -> impl Strategy<Value = FromWorker> {
         1 => any_task().prop_map(|task| FromWorker::NotAcquired { task }),
         1 => any::<bool>().prop_map(|paused| FromWorker::Status(WorkerStatus { paused, ..WorkerStatus::default() })),
         1 => Just(FromWorker::Leaving),
-        2 => any_task().prop_map(|task| FromWorker::pin(task, Some(PinKind::Local))),
-        1 => any_task().prop_map(|task| FromWorker::pin(task, None)),
         1 => any::<u32>().prop_map(|slots| FromWorker::Stopping { slots: slots % 4 }),
         4 => inventory().prop_map(FromWorker::Inventory),
     ]
@@ -148,19 +159,32 @@ fn any_kept() -> impl Strategy<Value = KeptEntry> {
     )
 }
 
-fn ledger_event() -> impl Strategy<Value = Event> {
+fn ledger_event() -> impl Strategy<Value = Input> {
     let entry = || {
         prop_oneof![
-            3 => any_kept().prop_map(|kept| Entry::Keep(Arc::new(kept))),
-            2 => any_name().prop_map(Entry::Forget),
-            1 => any::<u32>().prop_map(|job| Entry::JobsBelow(JobId(job))),
+            3 => any_kept().prop_map(|kept| LedgerEntry::Keep(Arc::new(kept))),
+            2 => any_name().prop_map(LedgerEntry::Forget),
+            1 => any::<u32>().prop_map(|job| LedgerEntry::JobsBelow(JobId(job))),
         ]
     };
     prop_oneof![
-        2 => any_kept().prop_map(|kept| Event::Restored(Arc::new(kept))),
-        2 => Just(Event::Recovered),
-        2 => entry().prop_map(Event::Logged),
-        1 => entry().prop_map(|entry| Event::NotLogged { entry, problem: "no quorum".into() }),
+        2 => any_kept().prop_map(|kept| Input::Restored(Arc::new(kept))),
+        2 => Just(Input::Recovered),
+        2 => entry().prop_map(Input::Logged),
+        1 => entry().prop_map(|entry| Input::NotLogged { entry, problem: "no quorum".into(), was_proposed: true }),
+    ]
+}
+
+fn client_message() -> impl Strategy<Value = ClientMessage> {
+    prop_oneof![
+        21 => from_client().prop_map(ClientMessage::Base),
+        1 => Just(ClientMessage::OfferResend { job: JobId(0) }),
+        1 => (0..2u32).prop_map(|job| ClientMessage::CancelAnyJob { token: 0, job: JobId(job) }),
+        1 => Just(ClientMessage::Shares { token: 0 }),
+        1 => vec(any_worker(), 0..4).prop_map(|workers| {
+            ClientMessage::Shrink { nodes: workers.iter().map(|worker| NodeId([worker.0 as u8; 32])).collect() }
+        }),
+        1 => any::<u64>().prop_map(|target_us| ClientMessage::Demand { token: 0, target_us }),
     ]
 }
 
@@ -189,8 +213,6 @@ fn from_client() -> impl Strategy<Value = FromClient> {
         1 => vec(any_task(), 0..3).prop_map(|tasks| FromClient::WhoHas { token: 0, tasks }),
         1 => (any_task(), vec(any_worker(), 0..3)).prop_map(|(task, holders)| FromClient::Unreachable { task, holders }),
         1 => vec(any_task(), 0..3).prop_map(|tasks| FromClient::Cancel { tasks }),
-        1 => (0..2u32).prop_map(|job| FromClient::cancel_any_job(0, JobId(job))),
-        1 => Just(FromClient::Query { token: 0, query: Query::SHARES }),
         1 => Just(FromClient::CancelJob { job: JobId(0) }),
         2 => vec(any_task(), 0..3).prop_map(|tasks| FromClient::Retry { token: 0, tasks }),
         1 => (any_worker(), any_task()).prop_map(|(worker, after)| FromClient::Query {
@@ -199,10 +221,6 @@ fn from_client() -> impl Strategy<Value = FromClient> {
         }),
         1 => (0_u64..8).prop_map(|since| FromClient::TaskStream { token: 0, since }),
         1 => Just(FromClient::EndTaskStream),
-        1 => vec(any_worker(), 0..4).prop_map(|workers| {
-            FromClient::shrink(workers.iter().map(|worker| NodeId([worker.0 as u8; 32])).collect())
-        }),
-        1 => any::<u64>().prop_map(|target_us| FromClient::Query { token: 0, query: Query::demand(target_us) }),
         1 => Just(FromClient::ForTasks),
         1 => Just(FromClient::Labels { labels: vec![label()] }),
         1 => any_task().prop_map(|task| FromClient::Explain { token: 0, task }),
@@ -226,28 +244,33 @@ fn requirements() -> impl Strategy<Value = Option<Arc<Requirements>>> {
     ]
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = Input> {
     let client = prop_oneof![9 => Just(ClientId(0)), 1 => any::<u32>().prop_map(ClientId)];
+    // A replay has workers of every earlier protocol.
+    let protocol = prop_oneof![3 => Just(PROTOCOL_VERSION), 1 => 10..PROTOCOL_VERSION];
     prop_oneof![
-        1 => (any_worker(), any::<u32>(), 0..4u64).prop_map(|(worker, nthreads, gpus)| {
+        1 => (any_worker(), any::<u32>(), 0..4u64, protocol).prop_map(|(worker, nthreads, gpus, protocol)| {
             let resources = gpus.checked_sub(1).map(|gpus| ("gpu".to_owned(), Amount::whole(gpus))).into_iter().collect();
             let name = format!("worker {}", worker.0);
-            Event::WorkerJoined { worker, info: WorkerInfo { name, nthreads, resources, ..WorkerInfo::default() } }
+            let info = WorkerInfo { name, nthreads, resources, ..WorkerInfo::default() };
+            Input::WorkerJoined { worker, info, protocol }
         }),
-        1 => Just(Event::Tick),
-        1 => any_worker().prop_map(|worker| Event::WorkerLost { worker }),
-        8 => (any_worker(), from_worker()).prop_map(|(worker, message)| Event::FromWorker { worker, message }),
-        6 => (client, from_client()).prop_map(|(client, message)| Event::FromClient { client, message }),
+        1 => Just(Input::Tick),
+        1 => (any_worker(), any::<bool>()).prop_map(|(worker, blames_tasks)| {
+            Input::WorkerLost { worker, blames_tasks }
+        }),
+        8 => (any_worker(), worker_message()).prop_map(|(worker, message)| Input::FromWorker { worker, message }),
+        6 => (client, client_message()).prop_map(|(client, message)| Input::FromClient { client, message }),
         3 => (0..3u32, recovery_message()).prop_map(|(client, message)| {
-            Event::FromClient { client: ClientId(client), message }
+            Input::FromClient { client: ClientId(client), message: message.into() }
         }),
         1 => ledger_event(),
-        1 => (0..3u32).prop_map(|client| Event::ClientJoined { client: ClientId(client) }),
-        1 => (1..3u32).prop_map(|client| Event::ClientLost { client: ClientId(client) }),
+        1 => (0..3u32).prop_map(|client| Input::ClientJoined { client: ClientId(client) }),
+        1 => (1..3u32).prop_map(|client| Input::ClientLost { client: ClientId(client) }),
     ]
 }
 
-/// The released events, and those of fire-and-forget tasks.
+/// The inputs of [`event`], and those of fire-and-forget tasks.
 fn input() -> impl Strategy<Value = Input> {
     let entry = || {
         prop_oneof![
@@ -256,7 +279,7 @@ fn input() -> impl Strategy<Value = Input> {
         ]
     };
     prop_oneof![
-        46 => event().prop_map(Input::from_v10),
+        46 => event(),
         4 => (0..2u32, vec(any_task(), 0..4)).prop_map(|(client, tasks)| {
             Input::FromClient { client: ClientId(client), message: ClientMessage::FireAndForget { tasks } }
         }),
@@ -285,21 +308,21 @@ fn end_attempt(env: &mut Env, choice: usize, fails: bool) -> bool {
 
 /// Closes all connections and jobs, and checks that nothing is left.
 fn close(env: &mut Env) {
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     for client in 0..3 {
-        env.event(Event::ClientLost { client: ClientId(client) });
+        env.input(Input::ClientLost { client: ClientId(client) });
     }
     for entry in env.take_to_log() {
-        env.event(Event::Logged(entry));
+        env.input(Input::Logged(entry));
     }
     for name in [KeptName::Job(JobId(0)), KeptName::DataSet("set 0".into()), KeptName::DataSet("set 1".into())] {
-        env.event(Event::Logged(Entry::Forget(name)));
+        env.input(Input::Logged(LedgerEntry::Forget(name)));
     }
     // Only jobs with fire-and-forget tasks are left.
-    env.event(Event::ClientJoined { client: ClientId(3) });
+    env.input(Input::ClientJoined { client: ClientId(3) });
     for view in env.scheduler.jobs() {
         assert!(env.scheduler.cluster.jobs.job(view.job).unwrap().fire_and_forget_tasks > 0);
-        env.client(3, FromClient::cancel_any_job(0, view.job));
+        env.client(3, ClientMessage::CancelAnyJob { token: 0, job: view.job });
     }
 }
 
@@ -365,7 +388,7 @@ proptest! {
                 _ => drop(end_attempt(&mut env, choice, step > 7)),
             }
         }
-        env.event(Event::ClientLost { client: ClientId(0) });
+        env.input(Input::ClientLost { client: ClientId(0) });
         for worker in 1..4 {
             env.join_with(worker, &["gpu=2"]);
             env.worker(worker, pause(false));
@@ -392,7 +415,7 @@ proptest! {
         for worker in 1..3 {
             env.join(worker, 2);
         }
-        env.event(Event::ClientJoined { client: ClientId(0) });
+        env.input(Input::ClientJoined { client: ClientId(0) });
         env.client(0, FromClient::Resume { token: 0, job: JobId(0), name: "job".into() });
         let tasks = vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0, 1]), spec(5, &[2]), spec(6, &[5, 5])];
         env.client(0, FromClient::Restore {
@@ -401,7 +424,7 @@ proptest! {
         for event in during_recovery {
             env.input(event);
         }
-        env.event(Event::Recovered);
+        env.input(Input::Recovered);
         for event in after_recovery {
             env.input(event);
         }

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{Attempt, ClientId, NodeId, Term, Time, WorkerId};
-use crate::protocol::{INPUT_SET, Input, Outputs, V11, WorkerOrder};
-use crate::scheduler::{Event, TICK_US, TaskState};
+use crate::protocol::{INPUT_SET, Input, Outputs, WorkerOrder};
+use crate::scheduler::{TICK_US, TaskState};
 use crate::spec::{PartOf, TaskSpec};
-use crate::wire::{FromClient, FromWorker, ToWorker, WorkerInfo};
+use crate::wire::{FromClient, FromWorker, PROTOCOL_VERSION, ToWorker, WorkerInfo};
 
 fn set(index: u32, members: &[u32]) -> TaskSpec {
     TaskSpec { kind: INPUT_SET, ..intermediate(index, members) }
@@ -42,8 +42,14 @@ fn states<const N: usize>(env: &Env, indices: [u32; N]) -> [TaskState; N] {
 }
 
 #[test]
-fn a_worker_of_protocol_10_gets_the_members_as_inputs() {
-    let mut env = after_writes([read(spec(3, &[2]))]);
+fn a_recorded_worker_of_protocol_10_gets_the_members_as_inputs() {
+    let mut env = Env::new(&[]);
+    for worker in [1, 2] {
+        let info = WorkerInfo { node: NodeId([worker; 32]), nthreads: 1, ..WorkerInfo::default() };
+        env.input(Input::WorkerJoined { worker: WorkerId(worker.into()), info, protocol: 10 });
+    }
+    env.submit(exchange([read(spec(3, &[2]))]));
+    assert_eq!([finish(&mut env, 0), finish(&mut env, 1)], [1, 2]);
     let Some(ToWorker::Compute(assignment)) = env.take_to_workers().pop() else { panic!("no assignment") };
     let inputs: Vec<_> = assignment.inputs.iter().map(|it| (it.task, it.nbytes, it.holders[0].0)).collect();
     assert_eq!(inputs, [(task(0), 2, 1), (task(1), 2, 2)]);
@@ -54,7 +60,7 @@ fn a_worker_of_protocol_10_gets_the_members_as_inputs() {
 fn a_worker_learns_the_members_once_and_then_only_changes() {
     let mut env = Env::new(&[]);
     let info = WorkerInfo { node: NodeId([1; 32]), nthreads: 4, ..WorkerInfo::default() };
-    env.input(Input::WorkerJoined { worker: WorkerId(1), info, protocol: V11 });
+    env.input(Input::WorkerJoined { worker: WorkerId(1), info, protocol: PROTOCOL_VERSION });
     env.submit(vec![spec(0, &[]), spec(1, &[]), TaskSpec { kind: INPUT_SET, ..spec(2, &[0, 1]) }]);
     assert_eq!([finish(&mut env, 0), finish(&mut env, 1)], [1, 1]);
     let orders = |env: &mut Env, message: FromClient| {
@@ -165,7 +171,7 @@ fn a_new_scheduler_adopts_the_writes_and_a_running_read() {
     env.inventory(1, &[(0, 1, 10), (1, 1, 10)], &[(3, 1, false)]);
     env.resume(0);
     env.restore(0, exchange([read(spec(3, &[2]))]), 4);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert_eq!(env.scheduler.processing_on(task(3)), Some((WorkerId(1), Attempt(1))));
 }
 
@@ -197,6 +203,6 @@ fn a_read_that_names_a_set_twice_is_neither_accepted_nor_restored() {
     env.join(1, 1);
     env.resume(0);
     env.restore(0, exchange([read(spec(3, &[2, 0, 2]))]), 4);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert_eq!(env.state(3), TaskState::Erred);
 }

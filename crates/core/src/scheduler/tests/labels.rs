@@ -5,9 +5,8 @@ use std::sync::Arc;
 use super::env::{Env, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, KindId, Term};
 use crate::label::{LABELS_MAX, Label};
-use crate::ledger::{Entry, Ledger};
+use crate::protocol::{Input, LedgerEntry, LedgerState};
 use crate::query::{Query, Report};
-use crate::scheduler::Event;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker, KeptName, ToWorker};
 
@@ -105,7 +104,7 @@ fn a_failure_names_the_label() {
 fn task_stream_keeps_a_label_after_its_job_closes() {
     let mut env = Env::new(&[1]);
     env.stream(0);
-    env.event(Event::ClientJoined { client: ClientId(1) });
+    env.input(Input::ClientJoined { client: ClientId(1) });
     env.client(1, FromClient::OpenJob { name: "short".into(), token: 0 });
     register_labels(&mut env, 1, &["load"]);
     let mut short = labelled(0, &[], "load");
@@ -113,7 +112,7 @@ fn task_stream_keeps_a_label_after_its_job_closes() {
     env.client(1, FromClient::Submit { job: JobId(1), token: 1, kinds: vec![], tasks: vec![short.clone()] });
     let ended = FromWorker::Finished { task: short.task, attempt: Attempt(1), nbytes: 1, run_us: 1, inline: None };
     env.worker(1, ended);
-    env.event(Event::ClientLost { client: ClientId(1) });
+    env.input(Input::ClientLost { client: ClientId(1) });
     assert_eq!(env.stream(0).kinds, [(short.kind, "load".to_owned())]);
 }
 
@@ -130,7 +129,7 @@ fn run_time_is_estimated_per_label() {
 fn new_label_does_not_inherit_the_run_time_of_its_function() {
     let sent_at_once = |protocol| {
         let mut env = Env::new(&[1]);
-        env.event(Event::OfProtocol(protocol));
+        env.input(Input::OfProtocol(protocol));
         register_labels(&mut env, 0, &["tiny", "load"]);
         env.submit(vec![labelled(0, &[], "tiny")]);
         env.finish_with(1, 0, 1, 10, 10);
@@ -166,15 +165,15 @@ fn multi_line_label_is_rejected() {
 #[test]
 fn a_label_ends_with_its_client_and_jobs() {
     let mut env = with_labels(&[]);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), 0);
 }
 
 #[test]
 fn label_numbers_are_reused() {
     let mut env = with_labels(&[]);
-    env.event(Event::ClientLost { client: ClientId(0) });
-    env.event(Event::ClientJoined { client: ClientId(1) });
+    env.input(Input::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientJoined { client: ClientId(1) });
     register_labels(&mut env, 1, &["sort"]);
     let kinds = &env.scheduler.cluster.kinds;
     assert_eq!(kinds.ref_counts().map(|(kind, _)| kinds.name(kind)).collect::<Vec<_>>(), ["sort"]);
@@ -186,15 +185,15 @@ fn client_registers_its_labels_again_after_a_failover() {
     env.resume(0);
     register_labels(&mut env, 0, &["load"]);
     env.restore(0, vec![labelled(0, &[], "load")], 1);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert_eq!(progress(&env), expected(&[("load", 1)]));
 }
 
 /// The ledger after a client has detached the job with these labels.
-fn detach_job() -> Ledger {
+fn detach_job() -> LedgerState {
     let mut env = with_labels(&[]);
     env.client(0, FromClient::Keep { token: 5, name: KeptName::Job(JobId(0)), job: JobId(0), wanted: vec![1, 3] });
-    let mut ledger = Ledger::default();
+    let mut ledger = LedgerState::default();
     loop {
         let entries = env.take_to_log();
         if entries.is_empty() {
@@ -202,14 +201,15 @@ fn detach_job() -> Ledger {
         }
         for entry in entries {
             ledger.apply(entry.clone());
-            env.event(Event::Logged(entry));
+            env.input(Input::Logged(entry));
         }
     }
 }
 
 #[test]
 fn the_ledger_keeps_tasks_with_their_functions() {
-    let kinds = detach_job().kept.into_values().flat_map(|kept| kept.tasks.clone()).map(|spec| spec.kind);
+    let ledger = detach_job();
+    let kinds = ledger.kept.values().flat_map(|kept| kept.tasks.clone()).map(|spec| spec.kind);
     assert_eq!(kinds.collect::<Vec<_>>(), [KindId(1); 3]);
 }
 
@@ -217,9 +217,8 @@ fn the_ledger_keeps_tasks_with_their_functions() {
 fn the_labels_of_a_detached_job_survive_the_scheduler() {
     let ledger = detach_job();
     let mut env = Env::recovering(Term(1), |_| {});
-    ledger.kept.into_values().for_each(|kept| env.event(Event::Restored(kept)));
-    ledger.labels.into_values().for_each(|labels| env.event(Event::RestoredLabels(labels)));
-    env.event(Event::Recovered);
+    ledger.restored().into_iter().for_each(|input| env.input(input));
+    env.input(Input::Recovered);
     assert_eq!(progress(&env), expected(&[("clean", 1), ("load", 1), ("work", 1)]));
 }
 
@@ -227,12 +226,12 @@ fn the_labels_of_a_detached_job_survive_the_scheduler() {
 fn invalid_kept_labels_are_ignored() {
     let ledger = detach_job();
     let mut env = Env::recovering(Term(1), |_| {});
-    ledger.kept.into_values().for_each(|kept| env.event(Event::Restored(kept)));
-    for mut labels in ledger.labels.into_values() {
+    ledger.kept.values().cloned().for_each(|kept| env.input(Input::Restored(kept)));
+    for mut labels in ledger.labels.values().cloned() {
         Arc::make_mut(&mut labels).tasks.iter_mut().for_each(|(_, label_index)| *label_index += 7);
-        env.event(Event::RestoredLabels(labels));
+        env.input(Input::RestoredLabels { labels, weight: None });
     }
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert_eq!(progress(&env), expected(&[("work", 3)]));
 }
 
@@ -241,6 +240,6 @@ fn a_job_without_labels_adds_no_entry_for_them() {
     let mut env = Env::new(&[]);
     env.submit(vec![spec(0, &[])]);
     env.client(0, FromClient::Keep { token: 5, name: KeptName::Job(JobId(0)), job: JobId(0), wanted: vec![0] });
-    env.take_to_log().into_iter().for_each(|entry| env.event(Event::Logged(entry)));
-    assert!(!env.take_to_log().iter().any(|entry| matches!(entry, Entry::Label(_))));
+    env.take_to_log().into_iter().for_each(|entry| env.input(Input::Logged(entry)));
+    assert!(!env.take_to_log().iter().any(|entry| matches!(entry, LedgerEntry::Label(_))));
 }

@@ -2,7 +2,8 @@
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::wire::FromClient;
 
 #[test]
@@ -130,7 +131,7 @@ fn late_and_duplicate_completions_change_nothing() {
 fn lost_client_is_cleaned_up_without_affecting_others() {
     let mut env = Env::new(&[1]);
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         env.client(1, FromClient::OpenJob { name: "other".into(), token: 0 });
         env.submit((0..10).map(|index| spec(index, &[])).collect());
         env.finish(1, 0, 1);
@@ -139,7 +140,7 @@ fn lost_client_is_cleaned_up_without_affecting_others() {
     other.task.job = JobId(1);
     env.client(1, FromClient::Submit { job: JobId(1), token: 1, kinds: vec![], tasks: vec![other] });
     env.expect(&["w1 < compute 1.0#1", "c1 < accepted"]);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     env.expect(&["w1 < free 0", "w1 < cancel 1#1", "w1 < cancel 2#1"]);
     assert_eq!(env.scheduler.counts().total(), 1);
     env.submit(vec![spec(10, &[])]);

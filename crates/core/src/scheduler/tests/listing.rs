@@ -2,8 +2,7 @@
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, Term};
-use crate::ledger::Entry;
-use crate::scheduler::Event;
+use crate::protocol::{Input, LedgerEntry};
 use crate::scheduler::listing::{LISTING_AGE_MIN_US, LISTING_BYTES_MIN};
 use crate::wire::{FromClient, KeptName, ToWorker};
 
@@ -16,9 +15,9 @@ fn keep(env: &mut Env, name: &str, wanted: &[u32]) {
 }
 
 /// Commits all proposed ledger entries.
-fn commit_entries(env: &mut Env) -> Vec<Entry> {
+fn commit_entries(env: &mut Env) -> Vec<LedgerEntry> {
     let entries = env.take_to_log();
-    entries.iter().for_each(|entry| env.event(Event::Logged(entry.clone())));
+    entries.iter().for_each(|entry| env.input(Input::Logged(entry.clone())));
     entries
 }
 
@@ -106,16 +105,16 @@ fn kept_outputs_are_listed_again_after_a_failover() {
     before.discarding_effects(|env| env.submit(vec![spec(0, &[]), spec(1, &[])]));
     keep(&mut before, "a", &[1, 0]);
     let entries = commit_entries(&mut before);
-    let [Entry::Keep(kept)] = entries.as_slice() else { panic!("{entries:?}") };
+    let [LedgerEntry::Keep(kept)] = entries.as_slice() else { panic!("{entries:?}") };
     let mut env = Env::recovering(Term(2), |_| {});
     env.discarding_effects(|env| {
-        env.event(Event::Restored(kept.clone()));
+        env.input(Input::Restored(kept.clone()));
         env.join(1, 1);
         env.join(2, 1);
         env.inventory(1, &[(0, 1, 10)], &[]);
         env.inventory(2, &[(1, 1, 10)], &[]);
-        env.event(Event::Recovered);
-        env.event(Event::ClientLost { client: ClientId(0) });
+        env.input(Input::Recovered);
+        env.input(Input::ClientLost { client: ClientId(0) });
     });
     env.tick_after(TICK);
     env.expect(&["w1 < list 0 (1 of data set a)", "w2 < list 1 (0 of data set a)"]);

@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, Term};
-use crate::ledger::{Entry, KeptEntry};
-use crate::scheduler::{Event, Scheduler, TaskState};
+use crate::ledger::KeptEntry;
+use crate::protocol::{Input, LedgerEntry};
+use crate::scheduler::{Scheduler, TaskState};
 use crate::wire::{FromClient, KeptName};
 
 fn data_set(name: &str) -> KeptName {
@@ -27,14 +28,14 @@ fn watch(env: &mut Env, client: u32, tasks: &[u32]) {
 }
 
 fn lose_client(env: &mut Env, client: u32) {
-    env.event(Event::ClientLost { client: ClientId(client) });
+    env.input(Input::ClientLost { client: ClientId(client) });
 }
 
 /// Commits all proposed ledger entries, and returns them.
-fn commit_entries(env: &mut Env) -> Vec<Entry> {
+fn commit_entries(env: &mut Env) -> Vec<LedgerEntry> {
     let entries = env.take_to_log();
     for entry in &entries {
-        env.event(Event::Logged(entry.clone()));
+        env.input(Input::Logged(entry.clone()));
     }
     entries
 }
@@ -42,7 +43,7 @@ fn commit_entries(env: &mut Env) -> Vec<Entry> {
 /// Commits the only proposed ledger entry, and returns its content.
 fn commit_keep(env: &mut Env) -> KeptEntry {
     match commit_entries(env).as_slice() {
-        [Entry::Keep(persisted_entry)] => (**persisted_entry).clone(),
+        [LedgerEntry::Keep(persisted_entry)] => (**persisted_entry).clone(),
         other => panic!("expected exactly one `Keep` entry: {other:?}"),
     }
 }
@@ -77,7 +78,7 @@ fn detached_job_runs_without_its_client_until_forgotten() {
     env.expect(&["w1 < compute 1#1 (0@1)"]);
     env.finish(1, 1, 1);
     env.expect(&["w1 < free 0"]);
-    env.event(Event::ClientJoined { client: ClientId(1) });
+    env.input(Input::ClientJoined { client: ClientId(1) });
     env.client(1, FromClient::Kept { token: 1, name: KeptName::Job(JobId(0)) });
     env.client(1, FromClient::Kept { token: 1, name: data_set("a") });
     env.expect(&["c1 < worker 1", "c1 < kept: Some([TaskId(0.1)])", "c1 < kept: None"]);
@@ -88,7 +89,7 @@ fn detached_job_runs_without_its_client_until_forgotten() {
     ]);
     forget(&mut env, 1, KeptName::Job(JobId(0)));
     env.expect(&[]);
-    assert_eq!(commit_entries(&mut env), [Entry::Forget(KeptName::Job(JobId(0)))]);
+    assert_eq!(commit_entries(&mut env), [LedgerEntry::Forget(KeptName::Job(JobId(0)))]);
     env.expect(&["w1 < free 1", "c1 < done: 0 moved"]);
     assert!(env.scheduler.jobs().is_empty());
     forget(&mut env, 1, KeptName::Job(JobId(0)));
@@ -101,7 +102,7 @@ fn watchers_are_notified_of_the_outcome() {
     env.discarding_effects(|env| drop(commit_entries(env)));
     lose_client(&mut env, 0);
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         watch(env, 1, &[2, 2]);
         env.finish(1, 0, 1);
         env.finish(1, 1, 1);
@@ -125,7 +126,7 @@ fn watcher_can_locate_an_output_and_report_it_unreachable() {
     let mut env = detach_job();
     commit_entries(&mut env);
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         watch(env, 1, &[2]);
         (0..3).for_each(|index| env.finish(1, index, 1));
         env.replica(2, 2);
@@ -142,7 +143,7 @@ fn invalid_keep_is_rejected() {
         large.payload = Bytes::from(vec![0; 9 << 20]);
         env.submit(vec![spec(0, &[])]);
         env.client(0, FromClient::Submit { job: JobId(0), token: 0, kinds: vec![], tasks: vec![large] });
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
     });
     env.take_to_workers();
     keep(&mut env, 0, data_set("a"), &[0, 7]);
@@ -178,19 +179,19 @@ fn keep_is_undone_if_the_commit_fails() {
     let [entry] = env.take_to_log().try_into().unwrap();
     lose_client(&mut env, 0);
     env.expect(&["w1 < cancel 1#1"]);
-    env.event(Event::NotLogged { entry, problem: "no quorum".into() });
+    env.input(Input::NotLogged { entry, problem: "no quorum".into(), was_proposed: true });
     env.expect(&["w1 < cancel 0#1"]);
     assert!(env.scheduler.jobs().is_empty());
     let mut env = detach_job();
     let [entry] = env.take_to_log().try_into().unwrap();
-    env.event(Event::NotLogged { entry, problem: "no quorum".into() });
+    env.input(Input::NotLogged { entry, problem: "no quorum".into(), was_proposed: true });
     env.expect(&["c0 < done: 0 movedno quorum"]);
     keep(&mut env, 0, KeptName::Job(JobId(0)), &[2]);
     commit_entries(&mut env);
     env.expect(&["c0 < done: 0 moved"]);
     forget(&mut env, 0, KeptName::Job(JobId(0)));
     let [entry] = env.take_to_log().try_into().unwrap();
-    env.event(Event::NotLogged { entry, problem: "no quorum".into() });
+    env.input(Input::NotLogged { entry, problem: "no quorum".into(), was_proposed: true });
     env.expect(&["c0 < done: 0 movedno quorum"]);
     lose_client(&mut env, 0);
     assert_eq!(env.scheduler.jobs().len(), 1, "the job is still kept");
@@ -202,9 +203,9 @@ fn second_keep_survives_the_rollback_of_the_first() {
     env.discarding_effects(|env| env.submit(vec![spec(0, &[])]));
     keep(&mut env, 0, data_set("a"), &[0]);
     let [entry] = env.take_to_log().try_into().unwrap();
-    env.event(Event::NotLogged { entry, problem: "no quorum".into() });
+    env.input(Input::NotLogged { entry, problem: "no quorum".into(), was_proposed: true });
     keep(&mut env, 0, data_set("a"), &[0]);
-    env.event(Event::Logged(Entry::Forget(data_set("a"))));
+    env.input(Input::Logged(LedgerEntry::Forget(data_set("a"))));
     commit_entries(&mut env);
     env.client(0, FromClient::Kept { token: 1, name: data_set("a") });
     env.expect(&["c0 < done: 0 movedno quorum", "c0 < done: 0 moved", "c0 < kept: Some([TaskId(0.0)])"]);
@@ -229,7 +230,7 @@ fn released_dependencies_of_a_data_set_stay_known() {
     assert_eq!(env.state(1), TaskState::Memory, "it is kept under another name");
     lose_client(&mut env, 0);
     env.expect(&[]);
-    env.event(Event::ClientJoined { client: ClientId(1) });
+    env.input(Input::ClientJoined { client: ClientId(1) });
     forget(&mut env, 1, data_set("a"));
     commit_entries(&mut env);
     env.expect(&["w1 < free 1", "c1 < worker 1", "c1 < done: 0 moved"]);
@@ -276,11 +277,11 @@ fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
         KeptEntry { name, job: JobId(0), label: "job".into(), tasks, values: vec![(0, 50), (3, 50)], wanted }
     };
     let mut env = Env::recovering(Term(1), |config| (config.send_ahead, config.stealing) = (false, false));
-    env.event(Event::Restored(Arc::new(persisted_entry(data_set("a"), vec![2]))));
-    env.event(Event::Restored(Arc::new(persisted_entry(KeptName::Job(JobId(0)), vec![4, 5]))));
+    env.input(Input::Restored(Arc::new(persisted_entry(data_set("a"), vec![2]))));
+    env.input(Input::Restored(Arc::new(persisted_entry(KeptName::Job(JobId(0)), vec![4, 5]))));
     env.discarding_effects(|env| {
         env.join(1, 1);
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
     });
     env.inventory(1, &[(0, 0, 50), (2, 1, 10), (7, 1, 10)], &[]);
     // Requests about persisted outputs wait until the recovery is over.
@@ -288,7 +289,7 @@ fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
     env.client(1, FromClient::Kept { token: 1, name: data_set("a") });
     forget(&mut env, 1, data_set("b"));
     env.expect(&[]);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     env.expect(&[
         "w1 < compute 4#t1.1 (2@1)",
         "c1 < finished 2: 10 bytes at 1",
@@ -334,13 +335,13 @@ fn output_of_an_unknown_function_is_kept_while_in_memory() {
         wanted: vec![1, 2, 3],
     };
     let mut env = Env::recovering(Term(1), |_| {});
-    env.event(Event::Restored(Arc::new(persisted_entry)));
+    env.input(Input::Restored(Arc::new(persisted_entry)));
     env.join(1, 1);
     env.inventory(1, &[(1, 1, 10)], &[]);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     env.expect(&["w1 < worker 1"]);
     assert_eq!((env.state(1), env.state(2), env.state(3)), (TaskState::Memory, TaskState::Erred, TaskState::Forgotten));
-    env.event(Event::Logged(Entry::Forget(data_set("a"))));
+    env.input(Input::Logged(LedgerEntry::Forget(data_set("a"))));
     env.expect(&["w1 < free 1"]);
     assert!(env.scheduler.jobs().is_empty());
 }
@@ -359,10 +360,10 @@ fn before_protocol_15_a_kept_task_whose_function_this_binary_lacks_fails_for_tha
     };
     let mut env = Env::recovering(Term(1), |_| {});
     env.discarding_effects(|env| {
-        env.event(Event::OfProtocol(14));
-        env.event(Event::Restored(Arc::new(persisted_entry)));
-        env.event(Event::Recovered);
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::OfProtocol(14));
+        env.input(Input::Restored(Arc::new(persisted_entry)));
+        env.input(Input::Recovered);
+        env.input(Input::ClientJoined { client: ClientId(1) });
     });
     watch(&mut env, 1, &[0, 1]);
     let failure = "task kind 0000000000000063 (0.0) is not in the nodes' program, or has another signature or version \
@@ -373,7 +374,7 @@ fn before_protocol_15_a_kept_task_whose_function_this_binary_lacks_fails_for_tha
 #[test]
 fn job_ids_are_reserved_before_they_are_used() {
     let mut env = Env::recovering(Term(1), |_| {});
-    env.event(Event::ClientJoined { client: ClientId(0) });
+    env.input(Input::ClientJoined { client: ClientId(0) });
     let limit = Scheduler::jobs_below(JobId(10));
     let mut used = 0;
     let mut open = |env: &mut Env| {
@@ -384,23 +385,27 @@ fn job_ids_are_reserved_before_they_are_used() {
     let new_limit = loop {
         let used = open(&mut env);
         let entries = env.take_to_log();
-        if let [Entry::JobsBelow(new_limit)] = entries.as_slice() {
+        if let [LedgerEntry::JobsBelow(new_limit)] = entries.as_slice() {
             assert!(10 + used < limit.0, "too late: {used}");
             break *new_limit;
         }
         env.take();
         // A large number of open jobs would make the test slow.
         lose_client(&mut env, 0);
-        env.event(Event::ClientJoined { client: ClientId(0) });
+        env.input(Input::ClientJoined { client: ClientId(0) });
     };
     assert!(new_limit > limit);
     open(&mut env);
     assert!(env.take_to_log().is_empty());
     // The scheduler asks again if the ledger did not record the entry.
-    env.event(Event::NotLogged { entry: Entry::JobsBelow(new_limit), problem: "no quorum".into() });
+    env.input(Input::NotLogged {
+        entry: LedgerEntry::JobsBelow(new_limit),
+        problem: "no quorum".into(),
+        was_proposed: true,
+    });
     open(&mut env);
-    assert_eq!(env.take_to_log(), [Entry::JobsBelow(new_limit)]);
-    env.event(Event::Logged(Entry::JobsBelow(new_limit)));
+    assert_eq!(env.take_to_log(), [LedgerEntry::JobsBelow(new_limit)]);
+    env.input(Input::Logged(LedgerEntry::JobsBelow(new_limit)));
     open(&mut env);
     assert!(env.take_to_log().is_empty());
 }

@@ -1,15 +1,16 @@
 //! Tests of pinned outputs.
 
 use super::env::{Env, spec, task};
+use crate::protocol::WorkerMessage;
 use crate::scheduler::TaskState;
-use crate::wire::{FromWorker, PinKind};
+use crate::wire::{FromClient, FromWorker, PinKind};
 
 /// Two workers, of which the first has the pinned output of task 0.
 fn with_pin(kind: PinKind) -> Env {
     let mut env = Env::new(&[1]);
     env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
-        env.worker(1, FromWorker::pin(task(0), Some(kind)));
+        env.worker(1, WorkerMessage::Pin { task: task(0), kind: Some(kind) });
         env.finish(1, 0, 1);
         env.join(2, 1);
     });
@@ -41,15 +42,25 @@ fn handle_is_fetched_by_other_workers_but_not_kept() {
 #[test]
 fn unpinned_output_is_recomputed() {
     let mut env = with_pin(PinKind::Local);
-    env.worker(2, FromWorker::pin(task(0), None));
+    env.worker(2, WorkerMessage::Pin { task: task(0), kind: None });
     env.expect(&[]);
-    env.worker(1, FromWorker::pin(task(0), None));
+    env.worker(1, WorkerMessage::Pin { task: task(0), kind: None });
     assert_eq!(take_with(&mut env, "compute 0#2").len(), 1);
 }
 
 #[test]
-fn a_worker_leaves_without_moving_its_pinned_output() {
+fn a_lost_actor_fails_with_its_dependents_until_it_is_retried() {
     let mut env = with_pin(PinKind::Handle);
+    env.lose(1);
+    env.submit(vec![spec(1, &[0])]);
+    assert_eq!([0, 1].map(|index| env.state(index)), [TaskState::Erred; 2]);
+    env.client(0, FromClient::Retry { token: 1, tasks: vec![task(0)] });
+    assert_eq!(take_with(&mut env, "compute "), ["w2 < compute 0#2"]);
+}
+
+#[test]
+fn a_worker_leaves_without_moving_its_pinned_output() {
+    let mut env = with_pin(PinKind::Local);
     env.worker(1, FromWorker::Leaving);
     env.expect(&["w1 < leave"]);
     env.lose(1);
@@ -58,7 +69,7 @@ fn a_worker_leaves_without_moving_its_pinned_output() {
 
 #[test]
 fn stale_replica_does_not_replace_a_rerun() {
-    let mut env = with_pin(PinKind::Handle);
+    let mut env = with_pin(PinKind::Local);
     env.discarding_effects(|env| env.lose(1));
     env.finish_with(2, 0, 2, 10, 0);
     env.expect(&["w2 < free 0", "w2 < compute 0#3"]);

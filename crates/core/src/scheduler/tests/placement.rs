@@ -2,7 +2,8 @@
 
 use super::env::{Env, intermediate, spec};
 use crate::ids::WorkerId;
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 
 #[test]
 fn root_tasks_go_to_idle_workers_first() {
@@ -161,14 +162,14 @@ fn large_or_rarely_used_input_is_not_common() {
 fn a_larger_input_is_common_if_enough_tasks_share_its_transfer() {
     assert_eq!(next_after_the_first_of(one_worker(), 20, 5_000_000), "w1 < compute 22#1 (1@1)");
     let mut env = one_worker();
-    env.event(Event::OfProtocol(7));
+    env.input(Input::OfProtocol(7));
     assert_eq!(next_after_the_first_of(env, 20, 5_000_000), "w1 < compute 3#1 (0@1)");
 }
 
 #[test]
 fn no_input_is_common_in_a_record_of_protocol_6() {
     let mut env = one_worker();
-    env.event(Event::OfProtocol(6));
+    env.input(Input::OfProtocol(6));
     assert_eq!(next_after_the_first_of(env, 20, 1_000), "w1 < compute 3#1 (0@1)");
 }
 

@@ -2,7 +2,8 @@
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, TaskId, Term};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker};
 
@@ -17,7 +18,7 @@ fn recovering_env() -> Env {
 }
 
 fn end_recovery(env: &mut Env) {
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
 }
 
 /// A chain of tasks whose last result is wanted.
@@ -249,13 +250,13 @@ fn client_lost_during_a_restore_can_reconnect() {
     env.inventory(1, &[(0, 1, 10)], &[]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[])], 1);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     end_recovery(&mut env);
     env.expect(&["c0 < accepted"]);
     env.discarding_effects(|env| env.resume(1));
     env.restore(1, vec![spec(0, &[])], 1);
     env.expect(&["c1 < accepted", "c1 < finished 0: 10 bytes at 1"]);
-    env.event(Event::ClientLost { client: ClientId(1) });
+    env.input(Input::ClientLost { client: ClientId(1) });
     env.expect(&["w1 < free 0"]);
 }
 
@@ -288,7 +289,7 @@ fn early_messages_are_deferred_and_replayed_in_order() {
 fn release_across_jobs_is_deferred_only_for_restoring_jobs() {
     let mut env = recovering_env();
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(0) });
+        env.input(Input::ClientJoined { client: ClientId(0) });
         env.client(0, FromClient::OpenJob { name: "new".into(), token: 1 });
         let mut other = spec(0, &[]);
         other.task = TaskId::new(JobId(10), 0);
@@ -308,7 +309,7 @@ fn release_across_jobs_is_deferred_only_for_restoring_jobs() {
 fn new_job_ids_skip_resumed_ones() {
     let mut env = recovering_env();
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(0) });
+        env.input(Input::ClientJoined { client: ClientId(0) });
         for job in [10, 11] {
             env.client(0, FromClient::Resume { token: 0, job: JobId(job), name: "job".into() });
         }
@@ -318,11 +319,11 @@ fn new_job_ids_skip_resumed_ones() {
     }
     env.expect(&["c0 < opened 12 for 1", "c0 < opened 13 for 1"]);
     assert_eq!(env.scheduler.jobs().len(), 4);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     assert!(env.scheduler.jobs().is_empty());
     // A job that this scheduler has opened and closed can be resumed too.
     env.discarding_effects(|env| {
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
         env.client(1, FromClient::Resume { token: 0, job: JobId(12), name: "job".into() });
         env.client(1, FromClient::OpenJob { name: "new".into(), token: 1 });
     });

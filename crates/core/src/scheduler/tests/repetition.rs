@@ -4,13 +4,12 @@ use std::num::NonZeroU32;
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, NodeId, Term, WorkerId};
-use crate::ledger::Entry;
 use crate::protocol::{
-    ClientMessage, INPUT_SET, Input, OutputFingerprint, OutputVersion, V11, VersionReport, WorkerMessage,
+    ClientMessage, INPUT_SET, Input, LedgerEntry, OutputFingerprint, OutputVersion, VersionReport, WorkerMessage,
 };
-use crate::scheduler::{Event, TaskState};
+use crate::scheduler::TaskState;
 use crate::spec::{PartOf, TaskSpec};
-use crate::wire::{FromClient, KeptName, WorkerInfo};
+use crate::wire::{FromClient, KeptName, PROTOCOL_VERSION, WorkerInfo};
 
 /// The shuffle write 0, and the shuffle reads 1 and 2.
 fn shuffle() -> Vec<TaskSpec> {
@@ -69,7 +68,7 @@ const FAILED: [TaskState; 2] = [TaskState::Memory, TaskState::Erred];
 
 #[test]
 fn an_equal_output_repeats_nothing() {
-    let mut env = finished_shuffle(V11);
+    let mut env = finished_shuffle(PROTOCOL_VERSION);
     report(&mut env, VersionReport::Received(vec![1]));
     assert_eq!(recompute(&mut env, 7), [TaskState::Memory, TaskState::Processing]);
     assert_eq!(env.warnings, [""; 0]);
@@ -77,7 +76,7 @@ fn an_equal_output_repeats_nothing() {
 
 #[test]
 fn the_fourth_change_fails() {
-    let mut env = finished_shuffle(V11);
+    let mut env = finished_shuffle(PROTOCOL_VERSION);
     for round in 0..3 {
         assert_eq!(recompute(&mut env, 100 + round), REPEATED);
         run_shuffle(&mut env, round);
@@ -88,7 +87,7 @@ fn the_fourth_change_fails() {
 
 #[test]
 fn a_received_and_released_dependent_is_remembered() {
-    let mut env = finished_shuffle(V11);
+    let mut env = finished_shuffle(PROTOCOL_VERSION);
     report(&mut env, VersionReport::Received(vec![1]));
     env.release(&[1]);
     assert_eq!(recompute(&mut env, 8)[1], TaskState::Erred);
@@ -96,7 +95,7 @@ fn a_received_and_released_dependent_is_remembered() {
 
 #[test]
 fn a_data_set_is_not_replaced() {
-    let mut env = finished_shuffle(V11);
+    let mut env = finished_shuffle(PROTOCOL_VERSION);
     let name = KeptName::DataSet("rows".into());
     env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: vec![1] });
     env.take_to_log();
@@ -112,7 +111,7 @@ fn a_worker_that_cannot_discard_prevents_a_repetition() {
 fn a_new_scheduler_without_the_fingerprint_repeats_the_dependents_or_warns() {
     for has_receipts in [true, false] {
         let mut env = Env::recovering(Term(1), |config| config.send_ahead = false);
-        add_worker(&mut env, V11);
+        add_worker(&mut env, PROTOCOL_VERSION);
         env.inventory(1, &[(1, 1, 10), (2, 1, 10)], &[]);
         env.resume(0);
         env.restore(0, shuffle(), 3);
@@ -131,7 +130,7 @@ fn a_new_scheduler_without_the_fingerprint_repeats_the_dependents_or_warns() {
 #[test]
 fn a_read_that_runs_while_its_set_is_incomplete_is_repeated() {
     let mut env = Env::new(&[]);
-    add_worker(&mut env, V11);
+    add_worker(&mut env, PROTOCOL_VERSION);
     let read = |index: u32| {
         let mut read = spec(index + 2, &[1]);
         read.options.part = Some(PartOf { index, of: NonZeroU32::new(2).unwrap(), from: 0 });
@@ -150,20 +149,20 @@ fn a_read_that_runs_while_its_set_is_incomplete_is_repeated() {
 
 #[test]
 fn a_data_set_that_was_repeated_before_it_was_published_survives_a_new_scheduler() {
-    let mut env = finished_shuffle(V11);
+    let mut env = finished_shuffle(PROTOCOL_VERSION);
     assert_eq!(recompute(&mut env, 8), REPEATED);
     run_shuffle(&mut env, 9);
     let name = KeptName::DataSet("rows".into());
     env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: vec![1, 2] });
-    let [Entry::Keep(kept)] = &env.take_to_log()[..] else { panic!("the data set is not logged") };
+    let [LedgerEntry::Keep(kept)] = &env.take_to_log()[..] else { panic!("the data set is not logged") };
 
     let mut env = Env::recovering(Term(1), |_| {});
-    add_worker(&mut env, V11);
+    add_worker(&mut env, PROTOCOL_VERSION);
     let message = WorkerMessage::Fingerprint(OutputFingerprint { task: task(0), attempt: Attempt(3), fingerprint: 9 });
     env.input(Input::FromWorker { worker: WorkerId(1), message });
     env.inventory(1, &[(1, 3, 10), (2, 3, 10)], &[]);
-    env.event(Event::Restored(kept.clone()));
-    env.event(Event::Recovered);
+    env.input(Input::Restored(kept.clone()));
+    env.input(Input::Recovered);
     env.resume(0);
     let version = OutputVersion { fingerprint: Some(9), repeated_through: Attempt(2) };
     report(&mut env, VersionReport::Known(vec![(0, version, true)]));

@@ -2,7 +2,8 @@
 
 use super::env::{Env, spec, task};
 use crate::ids::{Term, WorkerId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker, WorkerStatus};
 
@@ -153,7 +154,7 @@ fn replicas_are_maintained_after_a_failover() {
         env.resume(0);
         env.restore(0, vec![replicated_spec(0, &[], 3)], 1);
     });
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     env.expect(&["w3 < acquire 0@1,2", "c0 < finished 0: 10 bytes at 1,2"]);
 }
 

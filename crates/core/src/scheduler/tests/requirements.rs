@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use super::env::{Env, spec};
 use crate::ids::{NodeId, WorkerId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::spec::{Amount, NAME_BYTES_MAX, Requirements, TaskSpec};
-use crate::wire::{FromWorker, WorkerInfo, WorkerStatus};
+use crate::wire::{FromWorker, PROTOCOL_VERSION, WorkerInfo, WorkerStatus};
 
 fn with_resource(index: u32, inputs: &[u32], resource: &str, amount: u64) -> TaskSpec {
     let resources = [(resource.to_owned(), Amount::whole(amount))].into();
@@ -71,7 +72,9 @@ fn a_task_goes_only_to_the_workers_that_it_names() {
 fn the_name_of_a_worker_is_not_a_prefix_of_another_ones_id() {
     let mut env = Env::new(&[1]);
     let info = WorkerInfo { node: NodeId([0xff; 32]), name: "0".to_owned(), nthreads: 1, ..WorkerInfo::default() };
-    env.discarding_effects(|env| env.event(Event::WorkerJoined { worker: WorkerId(2), info }));
+    env.discarding_effects(|env| {
+        env.input(Input::WorkerJoined { worker: WorkerId(2), info, protocol: PROTOCOL_VERSION })
+    });
     env.submit((0..4).map(|index| restricted(index, &["0"], false)).collect());
     let lines = env.take();
     assert!(lines.contains(&"w2 < compute 0#1".to_owned()) && !lines.iter().any(|line| line.starts_with("w1 <")));
@@ -85,14 +88,14 @@ fn a_task_for_an_absent_workers_number_waits_for_that_worker() {
     env.expect(&["c0 < accepted"]);
     assert_eq!(env.state(0), TaskState::NoWorker);
     let info = WorkerInfo { node: NodeId([0xff; 32]), name: "0101".to_owned(), nthreads: 1, ..WorkerInfo::default() };
-    env.event(Event::WorkerJoined { worker: WorkerId(2), info });
+    env.input(Input::WorkerJoined { worker: WorkerId(2), info, protocol: PROTOCOL_VERSION });
     assert!(env.take().contains(&"w2 < compute 0#1".to_owned()));
 }
 
 #[test]
 fn a_recording_of_protocol_13_replays_with_numbers_as_prefixes() {
     let mut env = Env::new(&[1]);
-    env.event(Event::OfProtocol(13));
+    env.input(Input::OfProtocol(13));
     env.submit(vec![restricted(0, &["0101"], false)]);
     assert!(env.take().contains(&"w1 < compute 0#1".to_owned()));
 }

@@ -2,12 +2,12 @@
 
 use super::env::{Env, spec};
 use crate::ids::{ClientId, JobId, Term};
-use crate::ledger::Entry;
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::{ClientMessage, Input, LedgerEntry};
+use crate::scheduler::TaskState;
 use crate::wire::{FromClient, KeptName};
 
 fn offer_to_resend(env: &mut Env, client: u32) {
-    env.client(client, FromClient::Scattered { job: JobId(0), values: vec![] });
+    env.client(client, ClientMessage::OfferResend { job: JobId(0) });
 }
 
 /// Task 1 runs on worker 1, which alone has its input, the scattered value 0.
@@ -74,10 +74,10 @@ fn data_set_of_scattered_data_gets_two_replicas_and_does_not_wait_for_a_lost_cli
     let name = KeptName::DataSet("a".to_owned());
     env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: vec![1] });
     let logged = env.take_to_log();
-    assert!(matches!(&logged[..], [Entry::Keep(kept)] if kept.tasks[0].options.replicas == 2), "{logged:?}");
+    assert!(matches!(&logged[..], [LedgerEntry::Keep(kept)] if kept.tasks[0].options.replicas == 2), "{logged:?}");
     env.lose(1);
     assert_eq!(env.state(1), TaskState::Waiting);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     assert_eq!(env.state(1), TaskState::Erred);
 }
 
@@ -90,6 +90,6 @@ fn the_next_scheduler_asks_only_for_the_missing_values_that_are_needed() {
     offer_to_resend(&mut env, 1);
     env.restore_chunk(1, vec![spec(2, &[0]), spec(3, &[1])], &[(0, 50), (1, 50)], &[], Some(4));
     env.discarding_effects(|env| env.client(1, FromClient::Release { tasks: [0, 1].map(super::env::task).into() }));
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     env.expect(&["c1 < finished 2: 10 bytes at 1", "c1 < recomputing 1"]);
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::env::{Env, failure, intermediate, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, WorkerId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::spec::TaskSpec;
 use crate::spec::{Amount, PartOf, Requirements};
 use crate::wire::{FromClient, FromWorker, Inventory, StillRunning};
@@ -31,7 +32,7 @@ fn resumed_job_continues_unchanged() {
     // The job's earlier connection no longer affects the job: neither by its messages nor by its end.
     env.release(&[0, 1, 2]);
     env.client(0, FromClient::CancelJob { job: JobId(0) });
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     env.expect(&[]);
     env.finish(1, 1, 1);
     env.expect(&["w1 < compute 2#1 (0@1 1@1)", "c1 < finished 1: 10 bytes at 1"]);
@@ -101,7 +102,7 @@ fn output_lost_while_disconnected_is_recomputed() {
 #[test]
 fn closed_job_is_restored_under_new_attempts() {
     let mut env = started_env();
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     env.expect(&["w1 < free 0", "w1 < cancel 1#1"]);
     env.discarding_effects(|env| env.resume(1));
     env.restore(1, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0, 1])], 3);
@@ -121,7 +122,7 @@ fn backlog_of_the_old_connection_is_not_admitted_twice() {
     env.restore_chunk(1, vec![spec(0, &[]), spec(1, &[]), spec(3, &[2])], &[(2, 50)], &[], Some(4));
     // Value 2 is known, although only its worker had it.
     env.expect(&["w2 < compute 3#1 (2@2)", "w1 < compute 1#1", "c1 < accepted", "c1 < finished 2: 50 bytes at 2"]);
-    env.event(Event::ClientLost { client: ClientId(0) });
+    env.input(Input::ClientLost { client: ClientId(0) });
     env.finish(1, 0, 1);
     env.expect(&["c1 < finished 0: 10 bytes at 1"]);
 }
@@ -222,7 +223,7 @@ fn ineligible_worker_does_not_keep_a_running_task() {
     env.restore_chunk(1, vec![gpu_task.clone()], &[], &[], None);
     env.discarding_effects(|env| env.client(1, FromClient::Cancel { tasks: vec![task(0)] }));
     env.discarding_effects(|env| env.restore_chunk(1, vec![], &[], &[], Some(1)));
-    env.discarding_effects(|env| env.event(Event::ClientLost { client: ClientId(1) }));
+    env.discarding_effects(|env| env.input(Input::ClientLost { client: ClientId(1) }));
     env.discarding_effects(|env| {
         env.resume(2);
         env.join_with(2, &["gpu=1"]);

@@ -2,7 +2,8 @@
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, TaskId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::wire::FromClient;
 
 fn retry(env: &mut Env, tasks: &[u32]) {
@@ -68,7 +69,7 @@ fn retry_skips_healthy_unknown_and_foreign_tasks() {
         env.submit(vec![spec(0, &[]), spec(1, &[])]);
         env.finish(1, 0, 1);
         env.fail(1, 1, 1);
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
     });
     retry(&mut env, &[0, 7]);
     env.expect(&["c0 < done: 0 moved"]);

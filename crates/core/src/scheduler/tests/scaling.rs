@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use super::env::{Env, spec, task};
 use crate::ids::{ClientId, JobId, NodeId, Term};
-use crate::query::Query;
+use crate::protocol::{ClientMessage, Input, WorkerMessage};
 use crate::scaling::Demand;
-use crate::scheduler::Event;
 use crate::spec::{Amount, Requirements, TaskSpec};
-use crate::wire::{FromClient, FromWorker, PinKind};
+use crate::wire::PinKind;
 
 const TARGET_US: u64 = 5_000_000;
 
@@ -27,7 +26,7 @@ fn with_tasks(nthreads: &[u32], count: u32, requirements: Requirements) -> Env {
 }
 
 fn shrink(env: &mut Env, workers: &[u8]) {
-    env.client(0, FromClient::shrink(workers.iter().map(|worker| NodeId([*worker; 32])).collect()));
+    env.client(0, ClientMessage::Shrink { nodes: workers.iter().map(|worker| NodeId([*worker; 32])).collect() });
 }
 
 #[test]
@@ -78,7 +77,7 @@ fn a_leaving_worker_stays_if_its_task_pins_an_output() {
     let mut env = with_tasks(&[1], 1, Requirements::default());
     env.join(2, 1);
     env.discarding_effects(|env| shrink(env, &[1]));
-    env.worker(1, FromWorker::pin(task(0), Some(PinKind::Local)));
+    env.worker(1, WorkerMessage::Pin { task: task(0), kind: Some(PinKind::Local) });
     env.finish(1, 0, 1);
     shrink(&mut env, &[1]);
     env.expect(&["c0 < finished 0: 10 bytes at 1"]);
@@ -109,7 +108,7 @@ fn the_last_workers_leave_only_when_they_are_empty() {
 #[test]
 fn value_on_a_dismissed_worker_is_requested_again() {
     let mut env = Env::new(&[1]);
-    env.client(0, FromClient::Scattered { job: JobId(0), values: Vec::new() });
+    env.client(0, ClientMessage::OfferResend { job: JobId(0) });
     env.discarding_effects(|env| shrink(env, &[1]));
     env.scatter(0, 100, &[1]);
     assert!(env.take().contains(&"c0 < recomputing 0".to_owned()));
@@ -120,10 +119,10 @@ fn value_on_a_dismissed_worker_is_requested_again() {
 #[test]
 fn a_new_scheduler_reports_no_demand_before_it_knows_its_workers() {
     let mut env = Env::recovering(Term(2), |_| {});
-    env.event(Event::ClientJoined { client: ClientId(0) });
-    env.client(0, FromClient::Query { token: 1, query: Query::demand(TARGET_US) });
+    env.input(Input::ClientJoined { client: ClientId(0) });
+    env.client(0, ClientMessage::Demand { token: 1, target_us: TARGET_US });
     env.expect(&[]);
-    env.event(Event::Recovered);
+    env.input(Input::Recovered);
     assert!(env.take()[0].starts_with("c0 < report: Demand"));
 }
 

@@ -2,8 +2,9 @@
 
 use super::env::{Env, spec, task};
 use crate::ids::{Attempt, ClientId, KindId, Time, WorkerId};
+use crate::protocol::{Input, Outputs};
 use crate::scheduler::stream::HISTORY_RECORDS;
-use crate::scheduler::{Effects, Event, PAGE_RECORDS_MAX, RECORDS_MAX};
+use crate::scheduler::{PAGE_RECORDS_MAX, RECORDS_MAX};
 use crate::task_stream::{StreamFailure, StreamPage, TaskOutcome, TaskRecord};
 use crate::wire::{FromClient, FromWorker};
 
@@ -70,8 +71,8 @@ fn run_tasks(env: &mut Env, count: u32) {
     for index in 0..count {
         let (task, attempt) = (task(index), Attempt(1));
         let message = FromWorker::Finished { task, attempt, nbytes: 1, run_us: 1, inline: None };
-        let event = Event::FromWorker { worker: WorkerId(1), message };
-        env.scheduler.handle(Time(1), event, &mut Effects::default());
+        let event = Input::FromWorker { worker: WorkerId(1), message: message.into() };
+        env.scheduler.apply(Time(1), event, &mut Outputs::default());
     }
 }
 
@@ -86,14 +87,14 @@ fn history_is_kept_without_subscribers() {
 #[test]
 fn buffer_shrinks_after_the_last_subscriber() {
     let mut env = Env::new(&[1]);
-    env.event(Event::ClientJoined { client: ClientId(1) });
+    env.input(Input::ClientJoined { client: ClientId(1) });
     env.stream(0);
     env.client(1, FromClient::TaskStream { token: 1, since: 0 });
     run_tasks(&mut env, HISTORY_RECORDS as u32 + 10);
     env.client(0, FromClient::EndTaskStream);
     assert_eq!(env.stream(0).first, 0);
     env.client(0, FromClient::EndTaskStream);
-    env.event(Event::ClientLost { client: ClientId(1) });
+    env.input(Input::ClientLost { client: ClientId(1) });
     let page = env.stream(0);
     assert_eq!((page.first, page.records[0].task), (10, task(10)));
 }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, KindId, TaskId, Term, WorkerId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::{Input, Outputs};
+use crate::scheduler::TaskState;
 use crate::wire::{FromClient, FromWorker, INLINE_RESULT_BYTES_MAX, KindInfo};
 
 #[test]
@@ -12,7 +13,7 @@ fn workers_and_clients_are_introduced_to_each_other() {
     let mut env = Env::empty();
     env.join(1, 1);
     env.expect(&["w1 < worker 1"]);
-    env.event(Event::ClientJoined { client: ClientId(7) });
+    env.input(Input::ClientJoined { client: ClientId(7) });
     env.expect(&["c7 < worker 1"]);
     env.join(2, 1);
     env.expect(&["w1 < worker 2", "w2 < worker 1", "w2 < worker 2", "c7 < worker 2"]);
@@ -27,13 +28,13 @@ fn workers_and_clients_are_introduced_to_each_other() {
 fn scheduler_reports_its_term() {
     let mut env = Env::empty();
     env.scheduler = env.scheduler.in_term(Term(9));
-    let mut effects = crate::scheduler::Effects::default();
+    let mut effects = Outputs::default();
     let client = ClientId(0);
-    env.scheduler.handle(crate::ids::Time(0), Event::ClientJoined { client }, &mut effects);
+    env.scheduler.apply(crate::ids::Time(0), Input::ClientJoined { client }, &mut effects);
     let message = FromClient::OpenJob { name: "a".into(), token: 0 };
-    env.scheduler.handle(crate::ids::Time(0), Event::FromClient { client, message }, &mut effects);
+    env.scheduler.apply(crate::ids::Time(0), Input::FromClient { client, message: message.into() }, &mut effects);
     let (token, job) = (0, JobId(0));
-    assert_eq!(effects.to_clients, [(client, crate::wire::ToClient::JobOpened { token, job, term: Term(9) })]);
+    assert_eq!(effects.to_clients, [(client, crate::wire::ToClient::JobOpened { token, job, term: Term(9) }.into())]);
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn a_client_cannot_touch_the_job_of_another() {
     env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
-        env.event(Event::ClientJoined { client: ClientId(1) });
+        env.input(Input::ClientJoined { client: ClientId(1) });
     });
     env.client(1, FromClient::Submit { job: JobId(0), token: 1, kinds: vec![], tasks: vec![spec(1, &[])] });
     env.expect(&["c1 < rejected: job JobId(0) is not open: connect again"]);

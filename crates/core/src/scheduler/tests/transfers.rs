@@ -2,6 +2,7 @@
 
 use super::env::{Env, spec, task};
 use crate::ids::{Attempt, WorkerId};
+use crate::protocol::Input;
 use crate::scheduler::TaskState;
 use crate::wire::{FromClient, FromWorker};
 
@@ -193,7 +194,7 @@ fn disconnect_drops_the_requests_of_a_client() {
         env.scatter(0, 100, &[1]);
         retire(env, 1);
     });
-    env.event(crate::scheduler::Event::ClientLost { client: crate::ids::ClientId(0) });
+    env.input(Input::ClientLost { client: crate::ids::ClientId(0) });
     env.expect(&["w1 < free 0", "w1 < leave"]);
 }
 

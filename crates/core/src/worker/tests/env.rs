@@ -11,7 +11,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::failure::FailureCause;
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, Time, WorkerId};
-use crate::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerOrder};
+use crate::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerMessage, WorkerOrder};
 use crate::registry::Holding;
 use crate::spec::{Amount, PartOf, Requirements, Resources};
 use crate::wire::{Assignment, FromWorker, InputAt, KeptName, KeptSet, ListedOutput, Priority, ToWorker, WorkerStatus};
@@ -21,7 +21,7 @@ pub(super) struct Env {
     pub(super) worker: Worker,
     pub(super) now: Time,
     is_checked: bool,
-    effects: Vec<Effect>,
+    effects: WorkerEffects,
 }
 
 /// The id under which other workers know this one.
@@ -90,18 +90,19 @@ impl Env {
 
     pub(super) fn with_resources(nthreads: u32, fetches_max: usize, fetch_bytes_max: u64, resources: Resources) -> Env {
         let config = Config { node: NodeId([OWN_ID as u8; 32]), nthreads, fetches_max, fetch_bytes_max, resources };
-        let mut env = Env { worker: Worker::new(config), now: Time(0), is_checked: true, effects: Vec::new() };
+        let mut env =
+            Env { worker: Worker::new(config), now: Time(0), is_checked: true, effects: WorkerEffects::default() };
         env.registered();
         env.expect(&["> has ; runs "]);
         env
     }
 
     pub(super) fn event(&mut self, event: Event) {
-        let event = match event {
-            Event::FromScheduler(message) => Event::FromScheduler(round_trip(&message)),
-            other => other,
-        };
-        self.worker.handle(self.now, event, &mut self.effects);
+        self.apply(WorkerEvent::Base(event));
+    }
+
+    fn apply(&mut self, event: WorkerEvent) {
+        self.worker.apply(self.now, event, &mut self.effects);
         if self.is_checked {
             self.worker.check_invariants();
         }
@@ -119,15 +120,15 @@ impl Env {
 
     pub(super) fn peer(&mut self, peer: u32) {
         let message = ToWorker::Worker { worker: WorkerId(peer), node: NodeId([peer as u8; 32]) };
-        self.event(Event::FromScheduler(message));
+        self.order(message);
     }
 
     pub(super) fn lose_peer(&mut self, peer: u32) {
-        self.event(Event::FromScheduler(ToWorker::WorkerGone { worker: WorkerId(peer) }));
+        self.order(ToWorker::WorkerGone { worker: WorkerId(peer) });
     }
 
     pub(super) fn assign(&mut self, assignment: Assignment) {
-        self.event(Event::FromScheduler(ToWorker::Compute(assignment)));
+        self.order(ToWorker::Compute(assignment));
     }
 
     pub(super) fn compute(&mut self, index: u32, inputs: &[(u32, &[u32])]) {
@@ -146,12 +147,12 @@ impl Env {
     /// Asks for copies of outputs, each given with its holders.
     pub(super) fn acquire(&mut self, outputs: &[(u32, &[u32])]) {
         let inputs = assignment(0, outputs).inputs;
-        self.event(Event::FromScheduler(ToWorker::Acquire { inputs }));
+        self.order(ToWorker::Acquire { inputs });
     }
 
     pub(super) fn steal(&mut self, index: u32, attempt: u32) {
         let message = ToWorker::Steal { task: task(index), attempt: Attempt(attempt) };
-        self.event(Event::FromScheduler(message));
+        self.order(message);
     }
 
     /// Lets this number of microseconds pass.
@@ -220,28 +221,24 @@ impl Env {
         let set = KeptSet { name: KeptName::DataSet("a".into()), partitions: 10 };
         let outputs = outputs.iter().map(|index| ListedOutput { task: task(*index), places: smallvec![(0, *index)] });
         let message = ToWorker::List { sets: vec![set.into()], outputs: outputs.collect() };
-        self.event(Event::FromScheduler(message));
+        self.order(message);
     }
 
     pub(super) fn cancel(&mut self, index: u32, attempt: u32) {
         let message = ToWorker::Cancel { task: task(index), attempt: Attempt(attempt) };
-        self.event(Event::FromScheduler(message));
+        self.order(message);
     }
 
     pub(super) fn free(&mut self, index: u32) {
-        self.event(Event::FromScheduler(ToWorker::Free { task: task(index) }));
+        self.order(ToWorker::Free { task: task(index) });
     }
 
-    pub(super) fn order(&mut self, order: WorkerOrder) {
-        let mut effects = WorkerEffects::default();
-        self.worker.apply(self.now, WorkerEvent::FromScheduler(round_trip(&order)), &mut effects);
-        self.effects.extend(effects.0.into_iter().filter_map(WorkerEffect::into_v10));
-        self.worker.check_invariants();
+    pub(super) fn order(&mut self, order: impl Into<WorkerOrder>) {
+        self.apply(WorkerEvent::FromScheduler(round_trip(&order.into())));
     }
 
     pub(super) fn change_pin(&mut self, change: PinChange) {
-        self.worker.change_pin(change, &mut self.effects);
-        self.worker.check_invariants();
+        self.apply(WorkerEvent::Pin(change));
     }
 
     pub(super) fn leave_wanted(&mut self) {
@@ -280,12 +277,18 @@ impl Env {
         self.worker.holds(task(index))
     }
 
+    /// Returns the effects since the last call, without the messages that only an envelope has.
     pub(super) fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.effects)
+        let base_effect = |effect| match effect {
+            WorkerEffect::Base(effect) => Some(effect),
+            WorkerEffect::ToScheduler(WorkerMessage::Base(message)) => Some(Effect::ToScheduler(message)),
+            WorkerEffect::ToScheduler(_) => None,
+        };
+        self.effects.0.drain(..).filter_map(base_effect).collect()
     }
 
     pub(super) fn take(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.effects).iter().map(describe).collect()
+        self.effects.0.drain(..).map(describe).collect()
     }
 
     #[track_caller]
@@ -314,7 +317,18 @@ fn show_ids<T>(ids: &[T], show: impl Fn(&T) -> u32) -> String {
     ids.iter().map(|id| show(id).to_string()).collect::<Vec<_>>().join(" ")
 }
 
-fn describe(effect: &Effect) -> String {
+fn describe(effect: WorkerEffect) -> String {
+    match effect {
+        WorkerEffect::Base(effect) => describe_base_effect(&effect),
+        WorkerEffect::ToScheduler(message) => match round_trip(&message) {
+            WorkerMessage::Base(message) => format!("> {}", describe_message(&message)),
+            WorkerMessage::Pin { task, kind } => format!("> {} {}", kind.map_or("unpinned", |_| "pinned"), task.index),
+            other => format!("> {other:?}"),
+        },
+    }
+}
+
+fn describe_base_effect(effect: &Effect) -> String {
     match effect {
         Effect::ToScheduler(message) => format!("> {}", describe_message(&round_trip(message))),
         Effect::ToSchedulerSoon(message) => format!(">> {}", describe_message(&round_trip(message))),
@@ -344,9 +358,6 @@ fn describe(effect: &Effect) -> String {
 
 fn describe_message(message: &FromWorker) -> String {
     match message {
-        _ if let Some((task, kind)) = message.as_pin() => {
-            format!("{} {}", kind.map_or("unpinned", |_| "pinned"), task.index)
-        }
         FromWorker::Finished { task, attempt, nbytes, run_us, inline } => {
             let inline = if inline.is_some() { " inline" } else { "" };
             format!("finished {}#{}: {nbytes} bytes{inline} in {run_us}", task.index, attempt.0)

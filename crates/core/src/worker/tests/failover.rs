@@ -330,7 +330,7 @@ fn no_messages_pass_while_disconnected() {
     env.acquire(&[(9, &[1])]);
     env.pause(true);
     env.leave_wanted();
-    env.event(Event::FromScheduler(ToWorker::Leave));
+    env.order(ToWorker::Leave);
     env.expect(&[]);
     env.expect_idle();
     // Both are reported once there is a scheduler, and again to the next one.

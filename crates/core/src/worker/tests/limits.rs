@@ -361,7 +361,7 @@ fn worker_requests_retirement_and_leaves_when_allowed() {
     let mut env = Env::new(1);
     env.leave_wanted();
     env.expect(&["> leaving"]);
-    env.event(Event::FromScheduler(crate::wire::ToWorker::Leave));
+    env.order(crate::wire::ToWorker::Leave);
     env.expect(&["leave"]);
 }
 

@@ -182,7 +182,7 @@ fn messages_with_part_ids_as_tasks_are_ignored() {
     env.assign(Assignment { task: part(5), ..assignment(5, &[]) });
     let mut of_part = assignment(6, &[(0, &[1])]);
     of_part.inputs[0].task = part(0);
-    env.event(Event::FromScheduler(ToWorker::Acquire { inputs: of_part.inputs.clone() }));
+    env.order(ToWorker::Acquire { inputs: of_part.inputs.clone() });
     env.assign(of_part);
     assert!(!env.worker.accepts(part(7)));
     env.event(Event::Stored { task: part(7), nbytes: 10 });

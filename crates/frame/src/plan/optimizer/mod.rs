@@ -42,8 +42,9 @@ use super::stages::with_local_limit;
 use super::statement::Statement;
 use super::width::with_present_slots;
 use crate::async_methods::forward;
-use crate::exec::mesh_exec::{MeshExec, MeshSession};
+use crate::exec::mesh_exec::{MeshExec, MeshSession, skips_bad_rows};
 use crate::exec::value_size::{BoundedCapacities, with_checked_projections};
+use crate::notes::NoteScope;
 use crate::read::parquet_adapter::with_row_selections;
 use crate::recursion;
 use crate::semantics::{
@@ -259,6 +260,9 @@ impl OntoMesh {
             Ok(distributed) => Ok(Arc::new(distributed)),
             Err(error) => {
                 tracing::warn!("the query runs in the client: {}", summarize_error(&error));
+                if skips_bad_rows(&plan) {
+                    NoteScope::current().watch_client_plan(&plan);
+                }
                 tracing::debug!(%error, "the plan of a query cannot be sent to workers");
                 with_checked_projections(with_row_selections(plan)?)
             }

@@ -56,10 +56,7 @@ impl SplitPoints {
     pub(super) fn of(name: &str, marks: Punctuation, block_bytes: u64, scans: &[BlockScan]) -> SplitPoints {
         match verified_record_ends(name, marks, block_bytes, scans) {
             Ok(ends) => SplitPoints { ends, warning: None },
-            Err(warning) => {
-                tracing::warn!("{warning}");
-                SplitPoints { ends: Vec::new(), warning: Some(warning) }
-            }
+            Err(warning) => SplitPoints { ends: Vec::new(), warning: Some(warning) },
         }
     }
 }

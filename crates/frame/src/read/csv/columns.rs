@@ -18,6 +18,7 @@ use datafusion::arrow::compute::kernels::cast_utils::{Parser, parse_decimal, str
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::arrow::error::ArrowError;
 
+use super::value_types::{infer_value_type, is_zero_padded};
 use starling_files::csv_parse::{Form, Splitter, with_point, without_thousands};
 
 /// The error for a string that does not fit the column's type.
@@ -88,9 +89,7 @@ pub(crate) fn new_text_column(data_type: &DataType, rows: usize) -> Result<Box<d
         T::Int8 => parsed_column::<Int8Type>(data_type, rows),
         T::Int16 => parsed_column::<Int16Type>(data_type, rows),
         T::Int32 => parsed_column::<Int32Type>(data_type, rows),
-        T::Int64 => primitive_column::<Int64Type>(data_type, rows, |text| {
-            parse_short_integer(text).or_else(|| Int64Type::parse(std::str::from_utf8(text).ok()?))
-        }),
+        T::Int64 => primitive_column::<Int64Type>(data_type, rows, parse_integer),
         T::UInt8 => parsed_column::<UInt8Type>(data_type, rows),
         T::UInt16 => parsed_column::<UInt16Type>(data_type, rows),
         T::UInt32 => parsed_column::<UInt32Type>(data_type, rows),
@@ -124,6 +123,45 @@ pub(crate) fn new_text_column(data_type: &DataType, rows: usize) -> Result<Box<d
         }
         other => return Err(ArrowError::NotYetImplemented(format!("values of type {other} cannot be read from CSV"))),
     })
+}
+
+/// As [`new_text_column`], for a type that was inferred from a sample. A value is invalid if that type would lose its
+/// leading zero or its last digits. So is `NaN`, which the caller then reads as a null marker.
+pub(super) fn new_inferred_column(
+    data_type: &DataType,
+    rows: usize,
+    has_commas: bool,
+) -> Result<Box<dyn TextColumn>, ArrowError> {
+    Ok(match data_type {
+        DataType::Int64 => primitive_column::<Int64Type>(data_type, rows, |text| {
+            if is_zero_padded(text.trim_ascii()) { None } else { parse_integer(text) }
+        }),
+        // The sample takes `09,50` for an amount, and its comma has become a point here.
+        DataType::Float64 if has_commas => primitive_column::<Float64Type>(data_type, rows, |text| {
+            if is_zero_padded(text.trim_ascii()) && !text.contains(&b'.') { None } else { parse_exact_double(text) }
+        }),
+        DataType::Float64 => primitive_column::<Float64Type>(data_type, rows, |text| {
+            if is_zero_padded(text.trim_ascii()) { None } else { parse_exact_double(text) }
+        }),
+        _ => new_text_column(data_type, rows)?,
+    })
+}
+
+/// Parses a double, unless it is NaN or an integer that would be rounded.
+#[inline]
+fn parse_exact_double(text: &[u8]) -> Option<f64> {
+    let number = std::str::from_utf8(text).ok()?;
+    let float = Float64Type::parse(number)?;
+    let is_exact = float.abs() < EXACT_INTEGER_MAX || !float.is_nan() && !is_rounded_integer(number.trim());
+    is_exact.then_some(float)
+}
+
+/// A `Float64` holds all integers up to this size.
+const EXACT_INTEGER_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+
+#[cold]
+fn is_rounded_integer(number: &str) -> bool {
+    !number.contains(['.', 'e', 'E']) && infer_value_type(number).lossless_type(number).is_long()
 }
 
 /// Wraps a numeric column that has decimal commas or thousands separators. Other columns are returned unchanged.
@@ -218,6 +256,11 @@ fn fits_decimal_parser(number: &str, digits_max: usize) -> bool {
                 || number.split('.').next().is_some_and(|integer_part| digits(integer_part) <= digits_max)
         }
     }
+}
+
+#[inline]
+fn parse_integer(text: &[u8]) -> Option<i64> {
+    parse_short_integer(text).or_else(|| Int64Type::parse(std::str::from_utf8(text).ok()?))
 }
 
 /// Parses an integer of up to 18 digits, the most common case. Returns `None` for all other strings.

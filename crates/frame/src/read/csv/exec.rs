@@ -35,6 +35,9 @@ const FILE_NAME_COLUMN: &str = "__starling_input_file_name";
 /// The byte that follows the encoding of a strict scan.
 const STRICT_FLAG: u8 = 1;
 
+/// The byte between the encoding of any other scan and its [`EncodedChecks`].
+const CHECKS_FLAG: u8 = 2;
+
 /// Scans CSV files. Its partitions are lists of byte ranges that contain whole records.
 #[derive(Debug)]
 pub struct CsvScanExec {
@@ -57,6 +60,14 @@ struct EncodedScan {
     partitions: Vec<Vec<FilePart>>,
     projection: Option<Vec<usize>>,
     fetch: Option<usize>,
+}
+
+/// The checks for misread values and rows. They follow the [`EncodedScan`], where workers of 0.5.0 ignore them.
+#[derive(Serialize, Deserialize)]
+struct EncodedChecks {
+    inferred_numbers: BTreeSet<String>,
+    /// One for each file.
+    rejects_merged_rows: Vec<bool>,
 }
 
 impl CsvScanExec {
@@ -192,9 +203,15 @@ impl CsvScanExec {
             projection: self.projection.clone(),
             fetch: self.fetch,
         };
-        let mut bytes = postcard::to_allocvec(&encoded).map_err(|error| DataFusionError::External(Box::new(error)))?;
-        bytes.extend(encoded.format.is_strict.then_some(STRICT_FLAG));
-        Ok(bytes)
+        let checks = EncodedChecks {
+            inferred_numbers: encoded.format.inferred_numbers.clone(),
+            rejects_merged_rows: encoded.files.iter().map(|file| file.rejects_merged_rows).collect(),
+        };
+        let bytes = match encoded.format.is_strict {
+            true => postcard::to_allocvec(&(encoded, STRICT_FLAG)),
+            false => postcard::to_allocvec(&(encoded, CHECKS_FLAG, checks)),
+        };
+        bytes.map_err(|error| DataFusionError::External(Box::new(error)))
     }
 
     /// Decodes a plan.
@@ -205,6 +222,14 @@ impl CsvScanExec {
         let (mut encoded, rest) = postcard::take_from_bytes::<EncodedScan>(bytes)
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
         encoded.format.is_strict = rest == [STRICT_FLAG];
+        if let [CHECKS_FLAG, checks @ ..] = rest {
+            let checks: EncodedChecks =
+                postcard::from_bytes(checks).map_err(|error| DataFusionError::External(Box::new(error)))?;
+            encoded.format.inferred_numbers = checks.inferred_numbers;
+            for (file, rejects_merged_rows) in encoded.files.iter_mut().zip(checks.rejects_merged_rows) {
+                file.rejects_merged_rows = rejects_merged_rows;
+            }
+        }
         let schema = Arc::new(try_schema_from_ipc_buffer(&encoded.schema)?);
         let columns = schema.fields().len();
         let is_out_of_range = |number: &usize| *number >= columns;

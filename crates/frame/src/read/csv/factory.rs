@@ -13,9 +13,11 @@ use datafusion::logical_expr::CreateExternalTable;
 use starling_client::{Cluster, WeakCluster};
 
 use super::CsvTableError;
-use super::options::CsvReadOptions;
+use super::options::{CsvReadOptions, Format};
 use super::table::CsvTable;
+use super::truncation::CsvSyntax;
 use crate::async_methods::forward;
+use crate::read::bad_files::{self, FileContent};
 use crate::read::tables::{TableFormat, create_file_table, declared_columns, is_unbounded};
 use starling_bag::csv_files::CsvError;
 use starling_files::FilesError;
@@ -41,7 +43,11 @@ impl CsvTableFactory {
         }
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the session's client has been shut down"))?;
-        let (mut options, datafusion_options) = options(state, &command.options)?;
+        let mut statement_options = command.options.clone();
+        let skips_bad_files = bad_files::take_option(&mut statement_options)?;
+        let (mut options, datafusion_options) = options(state, &statement_options)?;
+        options.skips_bad_files = skips_bad_files;
+        let checked_content = FileContent::Csv(CsvSyntax::of(&Format::of(&options)?));
         (options.schema, options.partition_columns) = declared_columns(command)?;
         let is_declared = options.schema.is_some();
         let format = Arc::new(CsvFormat::default().with_options(datafusion_options));
@@ -51,7 +57,8 @@ impl CsvTableFactory {
             Err(CsvTableError::Files(FilesError::Nowhere { .. }) | CsvTableError::File(CsvError::NotFound { .. }))
                 if is_declared =>
             {
-                create_file_table(state, command, TableFormat::Csv, format).await
+                create_file_table(state, command, TableFormat::Csv, format, skips_bad_files.then_some(checked_content))
+                    .await
             }
             Err(error) => Err(error.into()),
         }
@@ -63,8 +70,18 @@ impl TableProviderFactory for CsvTableFactory {
 }
 
 /// The options that DataFusion does not have.
-const EXTRA_OPTIONS: [&str; 8] =
-    ["on_bad_row", "nulls", "null_values", "union_by_name", "encoding", "decimal", "thousands", "types"];
+const EXTRA_OPTIONS: [&str; 10] = [
+    "on_bad_row",
+    "nulls",
+    "null_values",
+    "union_by_name",
+    "encoding",
+    "decimal",
+    "thousands",
+    "types",
+    "allow_merged_rows",
+    "ignore_other_extensions",
+];
 
 /// Parses the options of a statement, for our reader and for DataFusion's writer.
 pub(crate) fn options(

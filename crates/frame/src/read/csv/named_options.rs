@@ -17,6 +17,7 @@ impl CsvReadOptions {
     /// | `nulls` (or `null_values`) | strings that are NULL, with commas between them: `N/A,-` |
     /// | `types` | types of some columns: `zip text, price decimal(10,2)`, or `zip:text` |
     /// | `has_header`, `truncated_rows`, `union_by_name` | `true` or `false` |
+    /// | `allow_merged_rows`, `ignore_other_extensions` | `true` or `false` |
     /// | `schema_infer_max_rec` | a number |
     /// | `on_bad_row` | `fail` or `skip` |
     ///
@@ -58,6 +59,8 @@ impl CsvReadOptions {
             "has_header" => self.has_header = is_true()?,
             "truncated_rows" => self.truncated_rows = is_true()?,
             "union_by_name" => self.union_by_name = is_true()?,
+            "allow_merged_rows" => self.allow_merged_rows = is_true()?,
+            "ignore_other_extensions" => self.ignore_other_extensions = is_true()?,
             "schema_infer_max_rec" => {
                 self.schema_infer_max_rec = value.parse().map_err(|_| to_error("a number of records"))?;
             }

@@ -1,5 +1,7 @@
 //! Options for reading CSV files.
 
+use std::collections::BTreeSet;
+
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
@@ -13,7 +15,6 @@ use starling_files::csv_parse::{DialectOptions, ENCODING_NAMES, Encoding, Punctu
 
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct CsvReadOptions {
     /// Whether the first record of each file has the column names. Otherwise they are `column_1` and so on.
     pub has_header: bool,
@@ -21,8 +22,7 @@ pub struct CsvReadOptions {
     pub delimiter: u8,
     /// If set, and `delimiter` is a comma that yields only one column, semicolon, tab and pipe are tried.
     pub find_delimiter: bool,
-    /// The encoding of the files, such as `windows-1250`. By default it is inferred: UTF-8, UTF-16, or else
-    /// Windows-1252 with a warning.
+    /// The encoding of the files, such as `windows-1250`. The default is UTF-8. A byte-order mark overrides both.
     pub encoding: Option<String>,
     /// The decimal separator: a point or a comma. The default is a point. If commas do not separate fields, a decimal
     /// comma is inferred from unambiguous columns.
@@ -35,7 +35,8 @@ pub struct CsvReadOptions {
     pub escape: Option<u8>,
     /// The first character of comment lines. Files with such an option are not read in parallel.
     pub comment: Option<u8>,
-    /// Strings that mean NULL. The empty string always does.
+    /// Strings that mean NULL. The empty string always does, and so do pandas' null markers, such as `NA`, in columns
+    /// that are not text.
     pub null_values: Vec<String>,
     /// The columns in the order of the files, which replace the names in the header. By default they are inferred.
     pub schema: Option<SchemaRef>,
@@ -47,13 +48,20 @@ pub struct CsvReadOptions {
     pub truncated_rows: bool,
     /// The treatment of records with a wrong number of fields, or with a value that does not fit its column's type.
     pub on_bad_row: OnBadRow,
-    /// If set, the columns of `schema` are found by name, and not by position. Without a schema they are always found
-    /// by name. Columns that a file lacks are NULL there.
+    /// If set, corrupt and truncated files are left out.
+    pub skips_bad_files: bool,
+    /// If set, the files may have different columns, which are NULL in the files that lack them. The columns of
+    /// `schema` are then found by name, and not by position.
     pub union_by_name: bool,
+    /// If set, a quoted field may hold lines that look like rows. By default that is an error, since two stray quotes
+    /// are the usual cause.
+    pub allow_merged_rows: bool,
     /// The compression of the files. By default it is detected from their extensions.
     pub compression: Option<FileCompressionType>,
     /// The extension of files in directories, without that of the compression.
     pub file_extension: String,
+    /// If set, files such as `orders.csv.1` in a directory are left out. By default they are an error.
+    pub ignore_other_extensions: bool,
     /// The columns that come from the names of directories, such as `year=2024/`. By default all such columns are
     /// taken, as text.
     pub partition_columns: Option<Vec<(String, DataType)>>,
@@ -81,9 +89,12 @@ impl Default for CsvReadOptions {
             schema_infer_max_rec: 1000,
             truncated_rows: false,
             on_bad_row: OnBadRow::Fail,
+            skips_bad_files: false,
             union_by_name: false,
+            allow_merged_rows: false,
             compression: None,
             file_extension: ".csv".to_owned(),
+            ignore_other_extensions: false,
             partition_columns: None,
             partition_bytes_min: 1 << 20,
             reuse_cuts: true,
@@ -121,6 +132,12 @@ pub(super) struct Format {
     /// If set, the rules of [`strict`](super::strict) apply. Skipped, because stored task calls are encoded without it.
     #[serde(skip)]
     pub(super) is_strict: bool,
+    /// If set, files are sampled so that workers of 0.5.0 read the same rows. Skipped, because it selects the task.
+    #[serde(skip)]
+    pub(super) has_old_nodes: bool,
+    /// The names of the numeric columns whose type was inferred. Skipped, because scans encode it separately.
+    #[serde(skip)]
+    pub(super) inferred_numbers: BTreeSet<String>,
 }
 
 impl Format {
@@ -150,6 +167,8 @@ impl Format {
             truncated_rows: options.truncated_rows,
             on_bad_row: options.on_bad_row,
             is_strict: false,
+            has_old_nodes: false,
+            inferred_numbers: BTreeSet::new(),
         })
     }
 
@@ -173,7 +192,7 @@ impl Format {
             (None, None | Some(b' ' | b'\'')) if delimiter != b',' => DecimalSeparator::Inferred,
             _ => DecimalSeparator::Point,
         };
-        NumberFormat { decimals, thousands: self.thousands }
+        NumberFormat { decimals, thousands: self.thousands, keeps_markers: self.has_old_nodes }
     }
 
     pub(super) fn marks(&self) -> Punctuation {

@@ -82,6 +82,9 @@ pub(super) struct TableFile {
     pub(super) mapping: Option<Vec<Option<usize>>>,
     /// The values of the columns that come from the path.
     pub(super) partition_values: Vec<Option<String>>,
+    /// If set, a record whose lines look like rows is an error. Skipped, because scans encode it separately.
+    #[serde(skip)]
+    pub(super) rejects_merged_rows: bool,
 }
 
 impl TableFile {

@@ -10,12 +10,15 @@ use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_nu
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::ScalarValue;
-use memchr::{memchr_iter, memmem};
+use memchr::{memchr, memchr_iter, memmem};
 
-use super::columns::{TextColumn, TextColumnError, new_text_column, with_local_numbers};
+use super::columns::{TextColumn, TextColumnError, new_inferred_column, new_text_column, with_local_numbers};
+use super::null_markers::is_null_marker;
 use super::options::{Format, OnBadRow};
 use super::row_error::{CsvRowError, CsvRowErrorKind};
+use super::stray_quotes::looks_like_rows;
 use super::strict::{StrictFields, is_blank_line};
+use crate::read::skipped_rows::PartSkips;
 use starling_files::csv_parse::{
     Dialect, Form, NextRecord, Punctuation, RecordBuffer, count_fields_trimmed, is_blank, normalize_spelling,
 };
@@ -49,14 +52,23 @@ fn is_null_value(null_values: &[Vec<u8>], text: &[u8]) -> bool {
 }
 
 /// Retries a value that failed to parse, after normalizing its format. Returns false if it still fails.
-fn push_normalized(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
-    let Ok(text) = std::str::from_utf8(text) else { return false };
+fn push_normalized(column: &mut dyn TextColumn, text: &str, null_values: &[Vec<u8>]) -> bool {
     let normalized = normalize_spelling(text);
-    if normalized.is_empty() || is_null_value(null_values, normalized.as_bytes()) {
+    if normalized.is_empty() || is_null_marker(&normalized) || is_null_value(null_values, normalized.as_bytes()) {
         column.push_null();
         return true;
     }
     normalized != text && column.push(normalized.as_bytes()).is_ok()
+}
+
+/// The search of a range for rows that stray quotes have merged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MergeCheck {
+    /// The text has had no quote so far, so no record needs a check.
+    BeforeQuotes,
+    EachRecord,
+    /// Merged rows are allowed, or the file's sample has newlines in its values.
+    Off,
 }
 
 /// Reads the rows of one range.
@@ -67,6 +79,7 @@ pub(super) struct BatchReader {
     strict: Option<Box<StrictFields>>,
     skip_bad_rows: bool,
     truncated_rows: bool,
+    merge_check: MergeCheck,
     /// The number of columns in the file.
     expected: usize,
     marks: Punctuation,
@@ -86,7 +99,7 @@ pub(super) struct BatchReader {
     offset: u64,
     /// The number of newlines before that text, if they are counted.
     lines: Option<u64>,
-    bad_rows: usize,
+    skipped: PartSkips,
 }
 
 /// The range to read, and the options for it.
@@ -104,8 +117,10 @@ pub(super) struct BatchReaderConfig<'a> {
     pub(super) offset: u64,
     /// The indices of the columns with decimal commas.
     pub(super) commas: &'a [usize],
-    /// If set, lines are counted, since the file cannot be read again for an error.
+    /// If set, lines are counted: for skipped rows, or since the file cannot be read again for an error.
     pub(super) counts_lines: bool,
+    /// If set, a record whose lines look like rows is an error.
+    pub(super) rejects_merged_rows: bool,
 }
 
 impl BatchReader {
@@ -118,12 +133,11 @@ impl BatchReader {
             if let ColumnOrigin::File(file_column) = origin {
                 let data_type = schema.field(number).data_type();
                 let has_commas = config.commas.contains(file_column);
-                columns.push(with_local_numbers(
-                    new_text_column(data_type, rows)?,
-                    data_type,
-                    has_commas,
-                    format.thousands,
-                ));
+                let column = match format.inferred_numbers.contains(schema.field(number).name()) {
+                    true => new_inferred_column(data_type, rows, has_commas)?,
+                    false => new_text_column(data_type, rows)?,
+                };
+                columns.push(with_local_numbers(column, data_type, has_commas, format.thousands));
                 outputs.push(number);
                 file_columns.push(*file_column);
             }
@@ -136,6 +150,7 @@ impl BatchReader {
             null_values: format.null_values.iter().map(|text| text.clone().into_bytes()).collect(),
             skip_bad_rows: format.on_bad_row == OnBadRow::Skip,
             truncated_rows: format.truncated_rows,
+            merge_check: if config.rejects_merged_rows { MergeCheck::BeforeQuotes } else { MergeCheck::Off },
             expected: config.columns,
             marks: dialect.marks,
             schema,
@@ -148,7 +163,7 @@ impl BatchReader {
             scratch: Vec::new(),
             offset,
             lines: config.counts_lines.then_some(0),
-            bad_rows: 0,
+            skipped: PartSkips::default(),
         })
     }
 
@@ -165,11 +180,23 @@ impl BatchReader {
     /// Reports that `nbytes` bytes were written to the buffer; 0 means end of input.
     pub(super) fn filled(&mut self, nbytes: usize) {
         self.records.filled(nbytes);
+        let text = self.records.text();
+        if self.merge_check == MergeCheck::BeforeQuotes
+            && memchr(self.marks.quote, &text[text.len() - nbytes..]).is_some()
+        {
+            self.merge_check = MergeCheck::EachRecord;
+        }
     }
 
-    /// The number of rows that were skipped since the last call.
-    pub(super) fn take_bad_rows(&mut self) -> usize {
-        std::mem::take(&mut self.bad_rows)
+    /// The rows that were skipped so far.
+    pub(super) fn skipped(&self) -> &PartSkips {
+        &self.skipped
+    }
+
+    /// The number of newlines in the range, if lines are counted and the buffer has got its bytes up to `end`.
+    pub(super) fn newlines_up_to(&self, end: u64) -> Option<u64> {
+        let has_all_bytes = self.offset + self.records.text().len() as u64 == end;
+        (self.lines.is_some() && has_all_bytes).then(|| self.lines_before(end))
     }
 
     /// Returns the buffer for reuse.
@@ -206,6 +233,13 @@ impl BatchReader {
             if IS_STRICT && fields == 1 && is_blank_line(&self.records.text()[bytes.clone()]) {
                 continue;
             }
+            if !IS_STRICT && !IS_ONE_COLUMN && self.merge_check == MergeCheck::EachRecord {
+                // The last byte is a part of the line end, or else it is no newline.
+                let line = &self.records.text()[bytes.start..bytes.end - 1];
+                if memchr(b'\n', line).is_some() {
+                    self.check_multiline_record(bytes.clone())?;
+                }
+            }
             if !IS_STRICT && fields != self.expected {
                 let record = &self.records.text()[bytes.clone()];
                 fields = count_fields_trimmed(record, fields, self.expected, self.marks.delimiter);
@@ -221,14 +255,29 @@ impl BatchReader {
         }
     }
 
-    /// Removes the appended fields of the record at `bytes`. Fails, unless bad rows are skipped.
+    /// Fails if the record at `bytes` looks like several rows. Skipping it would count all of them as one.
+    #[cold]
+    fn check_multiline_record(&self, bytes: Range<usize>) -> Result<(), CsvRowError> {
+        let mut text = self.records.text()[bytes.clone()].to_vec();
+        text.pop_if(|last| *last == b'\n');
+        text.retain(|byte| *byte != self.marks.quote);
+        if looks_like_rows(&text, self.marks.delimiter, self.expected) {
+            return Err(self.error_at(bytes.start, CsvRowErrorKind::MergedRows));
+        }
+        Ok(())
+    }
+
+    /// Removes the appended fields of the record at `bytes`. Fails, unless bad rows are skipped. A wrong encoding is
+    /// the fault of the whole file, so it always fails.
     #[cold]
     fn reject_row(&mut self, bytes: Range<usize>, kind: CsvRowErrorKind) -> Result<(), CsvRowError> {
         for column in &mut self.columns {
             column.truncate(self.row_offsets.len());
         }
-        if self.skip_bad_rows {
-            self.bad_rows += 1;
+        if self.skip_bad_rows && !matches!(kind, CsvRowErrorKind::NotUtf8) {
+            let mut skipped = std::mem::take(&mut self.skipped);
+            skipped.add(|| (self.lines_before(self.offset + bytes.start as u64), kind.describe(&self.schema)));
+            self.skipped = skipped;
             return Ok(());
         }
         let spaced_quote = [self.marks.delimiter, b' ', self.marks.quote];
@@ -277,7 +326,8 @@ impl BatchReader {
             if pushed.is_err() {
                 self.scratch.clear();
                 splitter.unescape(field, span.form, &mut self.scratch);
-                if push_normalized(column.as_mut(), &self.scratch, &self.null_values) {
+                let Ok(text) = std::str::from_utf8(&self.scratch) else { return Err(CsvRowErrorKind::NotUtf8) };
+                if push_normalized(column.as_mut(), text, &self.null_values) {
                     continue;
                 }
                 self.scratch.truncate(ERROR_VALUE_BYTES_MAX);

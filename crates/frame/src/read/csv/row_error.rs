@@ -1,6 +1,6 @@
 //! Row errors as the parser finds them, by byte offset. Line numbers are computed later, only for reporting.
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::arrow::error::ArrowError;
 use starling_bag::csv_files::CsvError;
 use starling_frame_common::CsvTableError;
@@ -19,6 +19,8 @@ pub(super) struct CsvRowError {
 #[derive(Debug)]
 pub(super) enum CsvRowErrorKind {
     Unclosed,
+    /// A quoted field holds lines that look like rows.
+    MergedRows,
     FieldCount {
         expected: usize,
         found: usize,
@@ -37,6 +39,27 @@ pub(super) enum CsvRowErrorKind {
     Arrow(ArrowError),
 }
 
+impl CsvRowErrorKind {
+    /// The reason without advice, for a row that is skipped. `schema` has the output columns.
+    pub(super) fn describe(&self, schema: &Schema) -> String {
+        match self {
+            CsvRowErrorKind::Unclosed => "a quote is not closed".to_owned(),
+            CsvRowErrorKind::MergedRows => "a quoted field holds lines that look like rows".to_owned(),
+            CsvRowErrorKind::FieldCount { expected, found } => {
+                format!("the record has {found} fields, but the header has {expected}")
+            }
+            CsvRowErrorKind::SpaceBeforeQuote => "a space is between a separator and a quote".to_owned(),
+            CsvRowErrorKind::Value { column, text } => {
+                let field = schema.field(*column);
+                format!("{text:?} in column {} is not of type {}", field.name(), field.data_type())
+            }
+            CsvRowErrorKind::Null { column } => format!("column {} may not be NULL", schema.field(*column).name()),
+            CsvRowErrorKind::NotUtf8 => "the text is not UTF-8".to_owned(),
+            CsvRowErrorKind::Arrow(error) => error.to_string(),
+        }
+    }
+}
+
 impl CsvRowError {
     /// Converts to a table error at line `line` of `path`. `column` returns the name and type of an output column.
     pub(super) fn into_error(
@@ -47,6 +70,7 @@ impl CsvRowError {
     ) -> CsvTableError {
         match self.kind {
             CsvRowErrorKind::Unclosed => CsvError::Unclosed { path, line }.into(),
+            CsvRowErrorKind::MergedRows => CsvTableError::MergedRows { path, line },
             CsvRowErrorKind::FieldCount { expected, found } => {
                 CsvError::FieldCount { path, line, expected, found }.into()
             }

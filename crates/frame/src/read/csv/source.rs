@@ -21,11 +21,12 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore};
 
 use super::CsvTableError;
-use super::options::Compression;
+use super::options::{Compression, OnBadRow};
 use super::partitioning::{FileLocation, FilePart, RemoteObject, TableFile, TableSpec};
 use super::reader::{BatchProgress, BatchReader, BatchReaderConfig};
 use super::row_error::CsvRowError;
 use crate::read::decompress;
+use crate::read::skipped_rows::SkipCounter;
 use crate::read::utf8::transcode_to_utf8;
 use starling_bag::csv_files::{CsvError, FileStamp};
 
@@ -46,7 +47,7 @@ pub(super) struct PartitionScan {
 pub(super) struct ScanMetrics {
     baseline: BaselineMetrics,
     bytes_scanned: Count,
-    bad_rows_skipped: Count,
+    skip_counter: SkipCounter,
 }
 
 impl ScanMetrics {
@@ -54,7 +55,7 @@ impl ScanMetrics {
         ScanMetrics {
             baseline: BaselineMetrics::new(metrics, partition),
             bytes_scanned: MetricBuilder::new(metrics).counter("bytes_scanned", partition),
-            bad_rows_skipped: MetricBuilder::new(metrics).counter("bad_rows_skipped", partition),
+            skip_counter: SkipCounter::new(metrics, partition),
         }
     }
 }
@@ -81,7 +82,7 @@ struct PartitionReader {
 
 /// The part that is being read.
 struct OpenPart {
-    file: usize,
+    part: FilePart,
     rows: BatchReader,
     input: PartInput,
 }
@@ -107,7 +108,6 @@ impl PartitionReader {
             let metrics = &self.scan.metrics;
             let timer = metrics.baseline.elapsed_compute().timer();
             let progress = open.rows.next();
-            metrics.bad_rows_skipped.add(open.rows.take_bad_rows());
             drop(timer);
             match progress {
                 Ok(BatchProgress::Batch(batch)) => {
@@ -121,7 +121,7 @@ impl PartitionReader {
                 }
                 Ok(BatchProgress::Done) => self.close()?,
                 Err(row_error) => {
-                    let file = open.file;
+                    let file = open.part.file;
                     return Err(self.error(file, row_error).await);
                 }
             }
@@ -149,16 +149,18 @@ impl PartitionReader {
             limit: self.scan.limit,
             offset: if is_sequential { 0 } else { part.start },
             commas: &file.commas,
-            counts_lines: is_sequential,
+            counts_lines: is_sequential || table.format.on_bad_row == OnBadRow::Skip,
+            rejects_merged_rows: file.rejects_merged_rows,
         };
         let rows = BatchReader::new(config, std::mem::take(&mut self.buffer))?;
-        self.open = Some(OpenPart { file: part.file, rows, input });
+        self.open = Some(OpenPart { part, rows, input });
         Ok(true)
     }
 
     fn close(&mut self) -> Result<()> {
         let Some(open) = self.open.take() else { return Ok(()) };
-        if let Some(TableFile { location: FileLocation::Local(stamp), .. }) = self.scan.table.files.get(open.file)
+        open.report_skipped(&self.scan);
+        if let Some(TableFile { location: FileLocation::Local(stamp), .. }) = self.scan.table.files.get(open.part.file)
             && let PartInput::Plain(_, file) | PartInput::Decoded(_, _, file) = &open.input
         {
             stamp.check(file).map_err(CsvTableError::from)?;
@@ -191,14 +193,35 @@ impl PartitionReader {
     }
 }
 
+impl Drop for PartitionReader {
+    /// Reports the skipped rows of a part in which the query has stopped.
+    fn drop(&mut self) {
+        if let Some(open) = &self.open {
+            open.report_skipped(&self.scan);
+        }
+    }
+}
+
 impl OpenPart {
+    fn report_skipped(&self, scan: &PartitionScan) {
+        let skips = scan.table.format.on_bad_row == OnBadRow::Skip;
+        let Some(file) = scan.table.files.get(self.part.file).filter(|_| skips) else { return };
+        let (path, FilePart { start, end, .. }) = (file.location.name(), self.part);
+        scan.metrics.skip_counter.add(&path, start, self.rows.skipped());
+        if end < file.location.len()
+            && let Some(newlines) = self.rows.newlines_up_to(end)
+        {
+            scan.metrics.skip_counter.add_newlines(&path, start..end, newlines);
+        }
+    }
+
     /// Reads more bytes into the batch reader's buffer.
     async fn fill(&mut self, table: &TableSpec) -> Result<usize> {
         let nbytes = match &mut self.input {
             PartInput::Plain(input, _) => read_retrying(input, self.rows.buffer_space()),
             PartInput::Decoded(compression, input, _) => match read_retrying(input, self.rows.buffer_space()) {
                 Err(source) => {
-                    let path = table.files.get(self.file).map_or_else(String::new, |file| file.location.name());
+                    let path = table.files.get(self.part.file).map_or_else(String::new, |file| file.location.name());
                     return Err(decompress::decompression_error(compression.file_type(), &path, source));
                 }
                 nbytes => nbytes,
@@ -217,7 +240,7 @@ impl OpenPart {
             }
         };
         let nbytes = nbytes.map_err(|source| {
-            let path = table.files.get(self.file).map_or_else(String::new, |file| file.location.name());
+            let path = table.files.get(self.part.file).map_or_else(String::new, |file| file.location.name());
             CsvTableError::from(CsvError::Io { path, source })
         })?;
         self.rows.filled(nbytes);

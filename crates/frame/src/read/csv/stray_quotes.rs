@@ -1,10 +1,13 @@
-//! Detects stray quotes in a file's sample, which probably shift text into other fields or rows. This is only for
-//! warnings: scans accept such quotes as other readers do, and do not check for them.
+//! Detects stray quotes, which probably shift text into other fields or rows.
+//!
+//! Scans accept a single stray quote as other readers do, and a file's sample warns about it. Two of them can merge all
+//! rows between them into one field. That is valid CSV, but scans refuse it if the lines of the field look like rows.
 
 use std::io::{self, Read};
 
 use csv::ByteRecord;
 use memchr::{memchr, memchr_iter, memchr2};
+use serde::{Deserialize, Serialize};
 use starling_files::csv_parse::{Dialect, Punctuation};
 
 use super::value_types::{InferredType, infer_value_type};
@@ -103,8 +106,9 @@ impl<R: Read> Read for QuoteChecker<R> {
 }
 
 /// Classifies the newlines in a file's quoted fields. Two stray quotes can merge all rows between them into one field.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum QuotedNewlines {
+    #[default]
     Unseen,
     /// Every record with newlines looks like several merged rows. Holds the line of the first one.
     MergedRows(u64),
@@ -112,12 +116,13 @@ pub(super) enum QuotedNewlines {
 }
 
 impl QuotedNewlines {
-    /// Adds the record that begins in this line.
-    pub(super) fn observe(&mut self, record: &ByteRecord, delimiter: u8, line: u64) {
+    /// Adds the record that begins in this line of a file with this many columns.
+    pub(super) fn observe(&mut self, record: &ByteRecord, delimiter: u8, columns: usize, line: u64) {
         if *self == QuotedNewlines::InValues || memchr(b'\n', record.as_slice()).is_none() {
             return;
         }
-        if !looks_like_rows(record, delimiter) {
+        let text = record.iter().collect::<Vec<_>>().join(&delimiter);
+        if !looks_like_rows(&text, delimiter, columns) {
             *self = QuotedNewlines::InValues;
         } else if *self == QuotedNewlines::Unseen {
             *self = QuotedNewlines::MergedRows(line);
@@ -125,18 +130,16 @@ impl QuotedNewlines {
     }
 }
 
-/// True if each line of a record would have all fields without the quotes, and all begin with the same type.
-fn looks_like_rows(record: &ByteRecord, delimiter: u8) -> bool {
-    let text = record.iter().collect::<Vec<_>>().join(&delimiter);
+/// True if each line of a record, whose quotes are removed, has all columns, and all begin with the same type.
+pub(super) fn looks_like_rows(text: &[u8], delimiter: u8, columns: usize) -> bool {
     let shape = |line: &[u8]| {
         let mut fields = line.split(|byte| *byte == delimiter);
         (infer_value_type(&String::from_utf8_lossy(fields.next().unwrap_or_default())), 1 + fields.count())
     };
-    let (first_type, _) = shape(&text);
+    let (first_type, _) = shape(text);
     // Lines of prose often have one comma.
     let columns_min = if first_type == InferredType::Utf8 { 3 } else { 2 };
-    record.len() >= columns_min
-        && text.split(|byte| *byte == b'\n').all(|line| shape(line) == (first_type, record.len()))
+    columns >= columns_min && text.split(|byte| *byte == b'\n').all(|line| shape(line) == (first_type, columns))
 }
 
 #[cfg(test)]

@@ -20,28 +20,35 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
-use starling_runtime::task::Call;
+use starling_runtime::task::{Call, ClientError};
 
 use starling_frame_common::FrameError;
 
 use super::CsvTableError;
+use super::bad_files::BadCsvFiles;
 use super::boundaries::{SplitPoints, find_split_points};
 use super::exec::CsvScanExec;
+use super::old_nodes::has_old_nodes;
 use super::options::{Compression, CsvReadOptions, Format};
 use super::partitioning::{
     FileLocation, FilePart, RemoteObject, TableFile, TableSpec, distribute_ranges, partition_value,
 };
 use super::sample_cache::{CACHED_BYTES_MIN, SampleCache, SampleKey, fingerprint_file};
-use super::schema_merge;
+use super::sampler::Sampler;
+use super::schema_merge::{self, Header, UntypedColumn, UntypedColumns};
 use super::source;
+use super::stray_quotes::QuotedNewlines;
 use super::strict;
 use super::tasks::{self, Sample};
+use super::type_inference::ColumnContent;
 use crate::async_methods::forward;
 use crate::files::group_by_placement;
+use crate::notes::warn;
 use crate::read::decompress;
 use crate::read::hive::{self, PartitionPath};
 use crate::read::tables::{
-    Declaration, ExactFile, Insertion, as_declared, is_hidden, list_location, relative_path, string_columns,
+    Declaration, ExactFile, Insertion, as_declared, check_skipped_files, is_hidden, list_location, relative_path,
+    string_columns,
 };
 use crate::session::Frames;
 use starling_bag::csv_files::{CsvError, FileStamp};
@@ -66,12 +73,27 @@ pub struct CsvTable {
     options: CsvReadOptions,
     /// The number of records sampled from each file.
     records: usize,
+    /// The header that files must have when they are found again. `None` if the user allows any.
+    header: Option<Header>,
+    untyped: UntypedColumns,
+    /// The files that were left out when the files were last found.
+    bad_files: Mutex<BadCsvFiles>,
     warnings: Mutex<Vec<String>>,
     /// True if rows may have been inserted since the files were last found.
     has_inserts: AtomicBool,
     declaration: Declaration,
     /// The format and the columns of inserted rows, if a statement made the table.
     insert_format: Option<(Arc<dyn FileFormat>, SchemaRef)>,
+}
+
+/// What [`CsvTable::find`] finds.
+struct FoundFiles {
+    spec: TableSpec,
+    /// The header of the first file.
+    header: Option<Header>,
+    untyped: UntypedColumns,
+    bad_files: BadCsvFiles,
+    notes: Vec<String>,
 }
 
 impl fmt::Debug for CsvTable {
@@ -101,8 +123,10 @@ impl CsvTable {
     ) -> Result<CsvTable, CsvTableError> {
         // With a schema no types have to be inferred.
         let records = if options.schema.is_some() { 0 } else { options.schema_infer_max_rec };
-        let (spec, notes) = CsvTable::find(cluster, &paths, &options, records).await?;
-        notes.iter().for_each(|note| tracing::warn!("{note}"));
+        let FoundFiles { spec, header, untyped, bad_files, notes } =
+            CsvTable::find(cluster, &paths, &options, records, None).await?;
+        let header = header.filter(|_| options.has_header && !options.union_by_name);
+        notes.iter().cloned().for_each(warn);
         let (columns, partitions) = spec.schema.fields().split_at(spec.file_columns);
         let columns = Schema::new_with_metadata(columns.to_vec(), spec.schema.metadata().clone());
         let partitions = partitions.iter().map(|field| (field.name().clone(), field.data_type().clone()));
@@ -113,7 +137,15 @@ impl CsvTable {
             schema: Some(Arc::new(columns)),
             ..options
         };
-        Ok(CsvTable { paths, records, warnings: Mutex::new(notes), ..CsvTable::of_spec(cluster, spec, options) })
+        Ok(CsvTable {
+            paths,
+            records,
+            header,
+            untyped,
+            bad_files: Mutex::new(bad_files),
+            warnings: Mutex::new(notes),
+            ..CsvTable::of_spec(cluster, spec, options)
+        })
     }
 
     /// A table of exactly these files, with the columns of `schema` by position, and the [strict rules](strict).
@@ -145,6 +177,7 @@ impl CsvTable {
                 commas: Vec::new(),
                 mapping: None,
                 partition_values: Vec::new(),
+                rejects_merged_rows: false,
             });
         }
         Ok(CsvTable::of_spec(cluster, TableSpec { format, schema, file_columns: columns, files }, options))
@@ -158,6 +191,9 @@ impl CsvTable {
             paths: Vec::new(),
             options,
             records: 0,
+            header: None,
+            untyped: UntypedColumns::new(),
+            bad_files: Mutex::default(),
             warnings: Mutex::default(),
             has_inserts: AtomicBool::new(false),
             declaration: Declaration::default(),
@@ -171,18 +207,22 @@ impl CsvTable {
         CsvTable { declaration: Declaration::of(command), insert_format: Some((format, schema)), ..self }
     }
 
-    /// Lists the current files, and samples `records` records of each. Also returns warnings.
+    /// Lists the current files, and samples `records` records of each. `original` is the header with which the
+    /// table was opened, if rows have been inserted since.
     async fn find(
         cluster: &Cluster,
         paths: &[String],
         options: &CsvReadOptions,
         records: usize,
-    ) -> Result<(TableSpec, Vec<String>), CsvTableError> {
-        let format = Format::of(options)?;
+        original: Option<&Header>,
+    ) -> Result<FoundFiles, CsvTableError> {
+        let mut format = Format::of(options)?;
+        format.has_old_nodes = has_old_nodes(cluster).boxed().await;
         let mut listed_files = Vec::new();
         for path in paths {
             listed_files.extend(find(cluster, path, options).await?);
         }
+        let bad_files = BadCsvFiles::remove_from(&mut listed_files, cluster, &format, options).await?;
         let samples = sample_all(cluster, &listed_files, &format, options, records).await?;
         // Empty files have no rows, and do not show their columns.
         let first = listed_files.first().map(|file| file.location.name());
@@ -196,11 +236,19 @@ impl CsvTable {
         let is_explicit = |column: &String| options.types.iter().any(|(name, _)| name == column);
         let notes = samples.iter().flat_map(|sample| &sample.notes).filter(|(column, _)| !is_explicit(column));
         let mut notes: Vec<String> = notes.map(|(_, note)| note.clone()).collect();
-        let columns = schema_merge::merge_columns(&listed_files, &samples, options, &mut notes)?;
+        let columns = schema_merge::merge_columns(&listed_files, &samples, options, original, &mut notes)?;
+        let header = Header::of_first(&listed_files, &samples);
         let mut partition_columns = partition_columns(&listed_files, options)?;
         let paths: Vec<PartitionPath> = listed_files.iter().map(|file| file.partitions.clone()).collect();
         let file_columns = hive::resolve_stored(&columns.schema, &mut partition_columns, &paths);
         let columns = columns.project(&file_columns);
+        // Workers of 0.5.0 ignore these checks, and a result must not depend on which worker reads a part.
+        let may_reject_merged_rows = !options.allow_merged_rows && !format.has_old_nodes;
+        if options.schema.is_none() && !format.has_old_nodes {
+            let numbers = columns.schema.fields().iter().filter(|field| field.data_type().is_numeric());
+            let inferred = numbers.map(|field| field.name()).filter(|name| !is_explicit(name));
+            format.inferred_numbers = inferred.cloned().collect();
+        }
         let mut fields: Vec<Arc<Field>> = columns.schema.fields().iter().cloned().collect();
         fields.extend(partition_columns.iter().map(|(name, kind)| Arc::new(Field::new(name, kind.clone(), true))));
         let files = listed_files
@@ -221,6 +269,7 @@ impl CsvTable {
                     commas: sample.commas,
                     mapping,
                     partition_values,
+                    rejects_merged_rows: may_reject_merged_rows && sample.findings.newlines != QuotedNewlines::InValues,
                 }
             })
             .collect();
@@ -235,7 +284,12 @@ impl CsvTable {
                 partition_value(&file.location, name, kind, value.clone())?;
             }
         }
-        Ok((spec, notes))
+        Ok(FoundFiles { spec, header, untyped: columns.untyped, bad_files, notes })
+    }
+
+    /// The columns that are text only because no other type could be inferred, with their names.
+    pub(crate) fn untyped_columns(&self) -> impl Iterator<Item = (&String, &UntypedColumn)> {
+        self.untyped.iter()
     }
 
     fn spec(&self) -> Arc<TableSpec> {
@@ -247,8 +301,10 @@ impl CsvTable {
         if !self.has_inserts.load(Ordering::Relaxed) {
             return Ok(self.spec());
         }
-        let (refreshed, _) = CsvTable::find(cluster, &self.paths, &self.options, self.records).await?;
-        let spec = Arc::new(TableSpec { schema: Arc::clone(&self.schema), ..refreshed });
+        let found = CsvTable::find(cluster, &self.paths, &self.options, self.records, self.header.as_ref()).await?;
+        *self.bad_files.lock() = found.bad_files;
+        let format = self.spec().format.clone();
+        let spec = Arc::new(TableSpec { format, schema: Arc::clone(&self.schema), ..found.spec });
         *self.spec.lock() = Arc::clone(&spec);
         Ok(spec)
     }
@@ -324,6 +380,8 @@ impl CsvTable {
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the table's client has been shut down"))?;
         let spec = self.prune(state, self.current_spec(&cluster).await?, filters)?;
+        let bad_files = self.bad_files.lock().clone();
+        bad_files.report(state, self.partition_fields(), filters)?;
         let files = &spec.files;
         let bytes_min = self.options.partition_bytes_min;
         let unsplit = Arc::<SplitPoints>::default();
@@ -355,6 +413,7 @@ impl CsvTable {
         let mut warnings = self.warnings.lock();
         for warning in split_points.iter().filter_map(|split_points| split_points.warning.as_ref()) {
             if !warnings.contains(warning) {
+                warn(warning.clone());
                 warnings.push(warning.clone());
             }
         }
@@ -449,7 +508,7 @@ impl TableProvider for CsvTable {
 /// A file of the table, with the columns from its path.
 pub(super) struct ListedCsvFile {
     pub(super) location: FileLocation,
-    partitions: PartitionPath,
+    pub(super) partitions: PartitionPath,
 }
 
 impl ListedCsvFile {
@@ -507,6 +566,12 @@ async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result
         let path = path.trim_end_matches('/');
         return Err(CsvError::NotFound { pattern: format!("{path}/**/*{}", options.file_extension) }.into());
     }
+    if is_directory && !options.ignore_other_extensions {
+        let skipped = listing.files.iter().filter(|file| !is_table_file(file));
+        let visible = skipped.filter_map(|file| file.path.get(root..)).filter(|subpath| !is_hidden(subpath, ""));
+        let names = visible.filter_map(|subpath| subpath.rsplit('/').next());
+        check_skipped_files(&path, names, &[&options.file_extension])?;
+    }
     Ok(files)
 }
 
@@ -535,19 +600,21 @@ async fn find_objects(
     let store = state.runtime_env().object_store(&listing_url).map_err(to_error)?;
     let name_filter =
         |name: &str| listing_url.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
-    let objects =
-        list_location(state.config(), &*store, &listing_url, None, &name_filter).await.map_err(to_error)?.files;
-    if objects.is_empty() {
+    let listing = list_location(state.config(), &*store, &listing_url, None, &name_filter).await.map_err(to_error)?;
+    if listing.files.is_empty() {
         return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
+    }
+    if !options.ignore_other_extensions {
+        check_skipped_files(url, listing.skipped.iter().map(String::as_str), &[&options.file_extension])?;
     }
     let to_file = |object: object_store::ObjectMeta| {
         let partitions = PartitionPath::parse(relative_path(&listing_url, &object));
         ListedCsvFile { location: remote_location(&listing_url, object), partitions }
     };
-    Ok(objects.into_iter().map(to_file).collect())
+    Ok(listing.files.into_iter().map(to_file).collect())
 }
 
-fn compression(location: &FileLocation, options: &CsvReadOptions) -> Compression {
+pub(super) fn compression(location: &FileLocation, options: &CsvReadOptions) -> Compression {
     options.compression.map_or_else(|| Compression::of_name(&location.name()), Compression::of)
 }
 
@@ -592,10 +659,7 @@ async fn sample_cached(
         return Ok(sample);
     }
     let sample = match &file.location {
-        FileLocation::Local(stamp) => {
-            let task = tasks::sample_file::task(stamp.clone(), format.clone(), compression, records);
-            cluster.submit(on_file_holders(cluster, task, stamp)).result().await?
-        }
+        FileLocation::Local(stamp) => sample_on_worker(cluster, stamp, compression, format, records).await?,
         FileLocation::Remote(object) => sample_object(context, object, compression, format, records).await?,
     };
     if is_cached {
@@ -604,7 +668,24 @@ async fn sample_cached(
     Ok(sample)
 }
 
-/// Samples the start of an object, reading more until there are enough records.
+async fn sample_on_worker(
+    cluster: &Cluster,
+    file: &FileStamp,
+    compression: Compression,
+    format: &Format,
+    records: usize,
+) -> Result<Sample, ClientError> {
+    if format.has_old_nodes || format.is_strict {
+        let task = tasks::sample_file::task(file.clone(), format.clone(), compression, records);
+        return cluster.submit(on_file_holders(cluster, task, file)).result().await;
+    }
+    let task = tasks::inspect_file::task(file.clone(), format.clone(), compression, records);
+    let (sample, findings) = cluster.submit(on_file_holders(cluster, task, file)).result().await?;
+    Ok(Sample { findings, ..sample })
+}
+
+/// Samples the start of an object, reading more until there are enough records. If a column has no values in
+/// them, the rest of the downloaded text is sampled too.
 async fn sample_object(
     context: &TaskContext,
     object: &RemoteObject,
@@ -629,9 +710,17 @@ async fn sample_object(
         }
         // The last record may be cut off, so it is left out.
         let complete_lines = if at_end { bytes.as_slice() } else { whole_lines(&bytes) };
-        let sample = tasks::sample_stream(|| Ok(Box::new(complete_lines)), &name, format, records, 0);
-        match sample {
-            Ok(sample) if at_end || !sample.is_whole => return Ok(sample),
+        let read = |late_records| {
+            Sampler::read(Box::new(complete_lines), &name, format, records, late_records).map(Sampler::finish)
+        };
+        match read(0) {
+            Ok(mut sample) if at_end || !sample.is_whole => {
+                if records > 0 && !sample.is_whole && sample.findings.contents.contains(&ColumnContent::Missing) {
+                    sample = read(usize::MAX)?;
+                }
+                sample.findings.is_complete &= at_end;
+                return Ok(sample);
+            }
             Err(error) if at_end => return Err(error),
             _ => target_bytes = bytes.len() * 2,
         }

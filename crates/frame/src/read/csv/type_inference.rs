@@ -1,11 +1,16 @@
 //! Type inference for one CSV column. It also records the value that prevents a numeric or date type, for warnings.
 //!
 //! Numbers, dates and times in nonstandard formats are recognized if they are unambiguous. Ambiguous ones, such as
-//! `01/02/2024` or `(12)`, stay strings, with a warning.
+//! `01/02/2024` or `(12)`, stay strings, with a warning. Null markers such as `NA` do not affect the type.
 
 use std::borrow::Cow;
+use std::net::Ipv4Addr;
 
-use super::value_types::{InferredType, has_number_separators, infer_value_type};
+use serde::{Deserialize, Serialize};
+
+use super::near_miss::{DateFormats, NearMiss};
+use super::null_markers::is_null_marker;
+use super::value_types::{InferredType, infer_value_type, is_zero_padded};
 use starling_files::csv_parse::{CommaRole, commas, normalize_spelling, without_thousands};
 
 /// The number format of a file.
@@ -14,6 +19,8 @@ pub(super) struct NumberFormat {
     pub(super) decimals: DecimalSeparator,
     /// The thousands separator, if the user gave one.
     pub(super) thousands: Option<u8>,
+    /// If set, null markers count as what they spell: `NA` as a string, and `NaN` as a double.
+    pub(super) keeps_markers: bool,
 }
 
 /// The decimal separator.
@@ -27,13 +34,32 @@ pub(super) enum DecimalSeparator {
     Inferred,
 }
 
+/// What the values of a column are to a person, whatever type they get. Of two samples, the greater content counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum ColumnContent {
+    /// Empty fields, spaces and null markers, which are NULL in a column of any other type than text.
+    Missing,
+    /// Strings that occur among numbers as well as in text, such as `-` or `192.168.100.200`.
+    Inconclusive,
+    /// Numbers or dates, in any format.
+    Values,
+    /// At least one string that is none of these.
+    Text,
+}
+
 /// A string and its line.
 type LocatedText = (String, u64);
 
 /// A summary of a column's sampled values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ColumnSample {
+    /// The common type of the values that are not strings.
     kind: Option<InferredType>,
+    has_strings: bool,
+    has_booleans: bool,
+    has_integers: bool,
+    /// True if some digits have a leading zero, as in `01067`.
+    has_zero_padding: bool,
     /// The common type of all values that are not ordinary strings, including near misses. `count` is their number.
     value_type: Option<InferredType>,
     count: usize,
@@ -41,19 +67,23 @@ pub(super) struct ColumnSample {
     first_point: Option<LocatedText>,
     /// True if the point in some number is certainly a decimal point.
     has_decimal_points: bool,
+    /// True if some number with a point ends in a zero.
+    has_trailing_zeros: bool,
     has_commas: bool,
     /// True if some number has a comma that could be a decimal or a thousands separator.
     has_ambiguous_commas: bool,
     /// The first [`NearMiss`]. `near_miss_count` counts all of them.
     near_miss: Option<LocatedText>,
     near_miss_count: usize,
-    /// The distinct strings that look like NULL markers.
+    /// The distinct strings that may mean NULL, other than the null markers.
     markers: Vec<String>,
+    /// The formats that fit all near misses which are dates.
+    date_formats: Option<DateFormats>,
     /// The first ordinary string.
     text: Option<LocatedText>,
     /// True if there are several distinct ordinary strings.
     has_several_strings: bool,
-    /// True if a field has only spaces.
+    /// True if a field has only spaces, or a null marker.
     has_blanks: bool,
     /// True if a string begins with a space.
     has_spaces: bool,
@@ -73,7 +103,7 @@ impl ColumnSample {
         let decimals = number_format.decimals;
         let raw_type = infer_value_type(raw);
         let normalized = if raw_type == InferredType::Utf8 { normalize_spelling(raw) } else { Cow::Borrowed(raw) };
-        if normalized.is_empty() {
+        if normalized.is_empty() || !number_format.keeps_markers && is_null_marker(&normalized) {
             self.has_blanks = true;
             return;
         }
@@ -96,6 +126,7 @@ impl ColumnSample {
             InferredType::Float64 if text.contains('.') => {
                 self.has_decimal_points =
                     self.has_decimal_points || decimals == DecimalSeparator::Point || !may_have_thousands(text);
+                self.has_trailing_zeros |= text.ends_with('0');
                 self.first_point.get_or_insert_with(|| (raw.to_owned(), line));
             }
             InferredType::Utf8 if decimals != DecimalSeparator::Point => match commas(text.as_bytes()) {
@@ -117,12 +148,16 @@ impl ColumnSample {
             InferredType::Utf8 => self.observe_string(text, raw, line),
             _ => self.observe_value(kind),
         }
-        let kind = kind.lossless_type(text);
-        self.kind = Some(self.kind.map_or(kind, |previous| previous.merge(kind)));
+        match kind.lossless_type(text) {
+            InferredType::Utf8 => self.has_strings = true,
+            kind => self.kind = Some(self.kind.map_or(kind, |previous| previous.merge(kind))),
+        }
     }
 
     fn observe_value(&mut self, kind: InferredType) {
         self.value_type = Some(self.value_type.map_or(kind, |previous| previous.merge(kind)));
+        self.has_booleans |= kind == InferredType::Boolean;
+        self.has_integers |= kind == InferredType::Int64;
         self.count += 1;
     }
 
@@ -131,24 +166,26 @@ impl ColumnSample {
             self.has_spaces = true;
             self.has_space_before_quote |= rest.trim_start().starts_with('"');
         }
+        self.has_zero_padding |= is_zero_padded(text.as_bytes()) && is_code(text);
         // Two ordinary strings, or very many near misses, settle the type.
         let is_repeated = self.text.as_ref().is_some_and(|(first, _)| first == raw);
         if self.has_several_strings || is_repeated || self.near_miss_count >= NEAR_MISSES_MAX {
             return;
         }
         match NearMiss::of(text) {
-            Some(NearMiss::NullMarker) => {
+            Some(NearMiss::Placeholder) => {
                 if !self.markers.iter().any(|marker| marker == text) {
                     self.markers.push(text.to_owned());
                 }
             }
-            Some(NearMiss::Date { has_time: false }) => self.observe_value(InferredType::Date32),
-            Some(NearMiss::Date { has_time: true }) => {
-                self.observe_value(InferredType::Timestamp { digits: 0, has_offset: false });
+            Some(NearMiss::Date { formats, has_time }) => {
+                self.date_formats = Some(self.date_formats.map_or(formats, |previous| previous.narrow(formats)));
+                let timestamp = InferredType::Timestamp { digits: 0, has_offset: false };
+                self.observe_value(if has_time { timestamp } else { InferredType::Date32 });
             }
-            Some(NearMiss::Separators | NearMiss::Unit(_) | NearMiss::Negative) => {
-                self.observe_value(InferredType::Float64)
-            }
+            // Some addresses are written like billions, so only the other values tell what the column holds.
+            Some(NearMiss::Separators) if text.parse::<Ipv4Addr>().is_ok() => return,
+            Some(_) => self.observe_value(InferredType::Float64),
             None if self.text.is_some() || is_code(text) => {
                 self.has_several_strings = true;
                 return;
@@ -163,6 +200,31 @@ impl ColumnSample {
     }
 
     pub(super) fn kind(&self) -> InferredType {
+        if self.has_strings { InferredType::Utf8 } else { self.kind_without_strings() }
+    }
+
+    /// The type of a column that continues with the values of `late`. They can widen numbers and times. Only a leading
+    /// zero among integers makes the column text, since otherwise a single wrong value would do that.
+    pub(super) fn kind_with(&self, late: &ColumnSample) -> InferredType {
+        match self.kind() {
+            InferredType::Int64 | InferredType::LongInt64 if late.has_zero_padding => InferredType::Utf8,
+            kind => kind.widen(late.kind_without_strings()),
+        }
+    }
+
+    pub(super) fn content(&self) -> ColumnContent {
+        if self.text.is_some() || self.has_several_strings || self.has_booleans {
+            ColumnContent::Text
+        } else if self.count > 0 {
+            ColumnContent::Values
+        } else if self.has_strings {
+            ColumnContent::Inconclusive
+        } else {
+            ColumnContent::Missing
+        }
+    }
+
+    fn kind_without_strings(&self) -> InferredType {
         let empty_type = if self.has_blanks { InferredType::Utf8 } else { InferredType::Null };
         let kind = self.kind.unwrap_or(empty_type);
         let is_number = kind.is_number() || self.kind.is_none();
@@ -175,9 +237,9 @@ impl ColumnSample {
         }
     }
 
-    /// True if the column is numeric, with decimal commas.
+    /// True if the column's numbers have decimal commas.
     pub(super) fn has_decimal_commas(&self) -> bool {
-        self.has_commas && self.kind().is_number()
+        self.has_commas && self.kind_without_strings().is_number()
     }
 
     /// True if the column proves that the file uses decimal commas.
@@ -185,8 +247,17 @@ impl ColumnSample {
         self.has_commas && !self.has_several_strings
     }
 
-    /// Makes the column a string column if all its points could be thousands separators, as in `1.200`. Call this if
-    /// other columns have decimal commas.
+    /// True if the column proves that the file uses decimal points.
+    pub(super) fn proves_decimal_points(&self) -> bool {
+        self.has_decimal_points && !self.has_several_strings
+    }
+
+    /// True for `48.200` beside `310`. A program that pads decimals with zeros would have written `310.000`.
+    pub(super) fn suggests_thousands(&self) -> bool {
+        self.has_trailing_zeros && self.has_integers
+    }
+
+    /// Makes the column a string column if all its points could be thousands separators, as in `1.200`.
     pub(super) fn reject_ambiguous_points(&mut self) {
         if self.first_point.is_some() && !self.has_decimal_points {
             self.kind = Some(InferredType::Utf8);
@@ -215,6 +286,11 @@ impl ColumnSample {
         self.markers.iter().map(String::as_str).chain(others).collect::<Vec<_>>().join(",")
     }
 
+    /// The formats that fit the column's dates, if these are strings.
+    pub(super) fn date_formats(&self) -> Option<DateFormats> {
+        self.date_formats
+    }
+
     /// True for a column of strings, if one begins with a space.
     pub(super) fn has_spaces(&self) -> bool {
         self.has_spaces && self.kind() == InferredType::Utf8
@@ -226,8 +302,8 @@ impl ColumnSample {
     }
 }
 
-/// True if the point of a number may separate thousands, as in `1.200`.
-fn may_have_thousands(number: &str) -> bool {
+/// True if the only point or comma of a number may separate thousands, as in `1.200`.
+pub(super) fn may_have_thousands(number: &str) -> bool {
     commas(number.replace('.', ",").as_bytes()) == Some(CommaRole::Either)
 }
 
@@ -236,79 +312,13 @@ fn is_code(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'))
 }
 
-/// A string that a person would read as a number, a date or NULL, but that does not parse as one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NearMiss {
-    /// A string that means NULL.
-    NullMarker,
-    /// A number with thousands separators, or with another decimal separator.
-    Separators,
-    /// A number with a currency symbol or a percent sign.
-    Unit(char),
-    /// A negative number in brackets, or with its minus sign at the end.
-    Negative,
-    /// A date that begins with the day or the month.
-    Date { has_time: bool },
-}
-
-/// Strings that people write for missing values.
-const NULL_MARKERS: [&str; 14] =
-    ["n/a", "na", "#n/a", "null", "(null)", "\\n", "none", "nil", "nan", "-", "--", "?", ".", "missing"];
-
-const UNITS: [char; 6] = ['$', '€', '£', '¥', '₹', '%'];
-
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-
-impl NearMiss {
-    pub(super) fn of(text: &str) -> Option<NearMiss> {
-        if NULL_MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text)) {
-            return Some(NearMiss::NullMarker);
-        }
-        if has_number_separators(text) {
-            return Some(NearMiss::Separators);
-        }
-        if is_date(text) {
-            return Some(NearMiss::Date { has_time: text.contains(':') });
-        }
-        let is_sign = |character: char| {
-            character.is_whitespace() || matches!(character, '(' | ')' | '-') || UNITS.contains(&character)
-        };
-        let number = text.trim_matches(is_sign);
-        if !matches!(infer_value_type(number), InferredType::Int64 | InferredType::Float64)
-            && !has_number_separators(number)
-        {
-            return None;
-        }
-        let unit = text.chars().find(|character| UNITS.contains(character));
-        Some(match unit {
-            Some(unit) => NearMiss::Unit(unit),
-            None if number.len() < text.len() => NearMiss::Negative,
-            // A number with another decimal separator.
-            None => NearMiss::Separators,
-        })
-    }
-}
-
-/// True if a string begins with a date that has its day or month first: `31/01/2024`, `1.2.2024 08:30`, `1 Feb 2024`.
-fn is_date(text: &str) -> bool {
-    let parts = text.split(['/', '.', '-', ' ', ',']).filter(|part| !part.is_empty());
-    let parts: Vec<&str> = parts.take(3).collect();
-    let &[first, second, year] = parts.as_slice() else { return false };
-    let is_in_range = |part: &str, max: u8| part.parse::<u8>().is_ok_and(|number| (1..=max).contains(&number));
-    let is_name =
-        |part: &str| part.get(..3).is_some_and(|name| MONTHS.iter().any(|month| month.eq_ignore_ascii_case(name)));
-    let is_month = |part: &str| is_in_range(part, 12) || is_name(part);
-    let is_year = year.len() == 4 && year.starts_with(['1', '2']) && year.bytes().all(|byte| byte.is_ascii_digit());
-    is_year && (is_in_range(first, 31) && is_month(second) || is_month(first) && is_in_range(second, 31))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn sample_of(texts: &[&str], decimals: DecimalSeparator) -> ColumnSample {
         let mut previous = ColumnSample::default();
-        let number_format = NumberFormat { decimals, thousands: None };
+        let number_format = NumberFormat { decimals, thousands: None, keeps_markers: false };
         texts.iter().zip(2..).for_each(|(text, line)| previous.observe(text, number_format, line));
         previous
     }
@@ -374,7 +384,7 @@ mod tests {
     fn thousands_separators_need_an_option() {
         let kind = |text: &str, decimals, thousands| {
             let mut previous = ColumnSample::default();
-            previous.observe(text, NumberFormat { decimals, thousands }, 2);
+            previous.observe(text, NumberFormat { decimals, thousands, keeps_markers: false }, 2);
             previous.kind()
         };
         assert_eq!(kind("1,200.50", DecimalSeparator::Point, Some(b',')), InferredType::Float64);
@@ -392,7 +402,7 @@ mod tests {
             previous.blocking_value().map(|(text, line, kind)| (text.to_owned(), line, kind))
         };
         let expected = |text: &str, line, kind| Some((text.to_owned(), line, kind));
-        assert_eq!(near_miss(&["34", "N/A", "-"]), expected("N/A", 3, InferredType::Int64));
+        assert_eq!(near_miss(&["34", "N/A", "-"]), expected("-", 4, InferredType::Int64));
         assert_eq!(near_miss(&["1,200.50", "80.00"]), expected("1,200.50", 2, InferredType::Float64));
         assert_eq!(near_miss(&["1,200"]), expected("1,200", 2, InferredType::Float64));
         assert_eq!(near_miss(&["2024-02-01", "?"]), expected("?", 3, InferredType::Date32));
@@ -410,25 +420,34 @@ mod tests {
     }
 
     #[test]
-    fn near_misses_are_classified() {
-        let known = [
-            ("#N/A", NearMiss::NullMarker),
-            ("1 234,25", NearMiss::Separators),
-            ("12,50 €", NearMiss::Unit('€')),
-            ("$-0.75", NearMiss::Unit('$')),
-            ("45%", NearMiss::Unit('%')),
-            ("(0.75)", NearMiss::Negative),
-            ("0.75-", NearMiss::Negative),
-            ("31.12.2024", NearMiss::Date { has_time: false }),
-            ("12/31/2024 08:30", NearMiss::Date { has_time: true }),
-            ("1 Feb 2024", NearMiss::Date { has_time: false }),
-            ("March 3, 2024", NearMiss::Date { has_time: false }),
+    fn null_markers_leave_the_type_to_the_other_values() {
+        assert_eq!(inferred_type(&["34", "NA", " #N/A", "NaN"]), InferredType::Int64);
+        assert_eq!(inferred_type(&["null", "1,5"]), InferredType::Float64);
+        assert_eq!(inferred_type(&["2024-02-01", "None"]), InferredType::Date32);
+        assert_eq!(inferred_type(&["NA", "DE"]), InferredType::Utf8);
+        assert_eq!(inferred_type(&["NA"]), InferredType::Utf8);
+    }
+
+    #[test]
+    fn content_tells_values_in_any_format_from_text() {
+        let content = |texts: &[&str]| sample_of(texts, DecimalSeparator::Point).content();
+        let values: [&[&str]; 6] = [
+            &["1,200", "80", "NA"],
+            &["01/15/2024", "?"],
+            &["2024-03-31T00:30:00", "2024-03-31T00:30:00Z"],
+            &["1.200.100.200", "3.000"],
+            &["+1.5", "-2"],
+            &["18446744073709551615", "7"],
         ];
-        for (text, near_miss) in known {
-            assert_eq!(NearMiss::of(text), Some(near_miss), "{text}");
+        for texts in values {
+            assert_eq!(content(texts), ColumnContent::Values, "{texts:?}");
         }
-        for text in ["x", "", "12a", "10-20", "978-3-16", "31/31/2024", "1.2.3", "+49 30 1234567", "08:30"] {
-            assert_eq!(NearMiss::of(text), None, "{text}");
+        let text: [&[&str]; 4] =
+            [&["38", "40", "XL"], &["10115", "01067"], &["192.168.100.200", "10.0.0.1"], &["true", "1"]];
+        for texts in text {
+            assert_eq!(content(texts), ColumnContent::Text, "{texts:?}");
         }
+        assert_eq!(content(&["192.168.100.200", "-"]), ColumnContent::Inconclusive);
+        assert_eq!(content(&[" ", "NA"]), ColumnContent::Missing);
     }
 }

@@ -136,10 +136,18 @@ pub(super) fn has_number_separators(text: &str) -> bool {
     let separators: Vec<&str> = unsigned.matches(SEPARATORS).collect();
     let is_digits = |group: &&str| !group.is_empty() && digits(group.as_bytes()) == group.len();
     let [first, middle @ .., last] = &groups[..] else { return false };
-    let are_thousands = first.len() <= 3 && middle.iter().all(|group| group.len() == 3);
+    // A leading zero shows a code or a phone number.
+    let are_thousands =
+        first.len() <= 3 && !is_zero_padded(first.as_bytes()) && middle.iter().all(|group| group.len() == 3);
     let has_decimals = !middle.is_empty() && separators.first() != separators.last();
     commas(text.as_bytes()).is_some()
         || groups.iter().all(is_digits) && are_thousands && (last.len() == 3 || has_decimals)
+}
+
+/// True if a number begins with a zero that it would lose, as `01067`, `-007` and `010.20` do.
+#[inline]
+pub(super) fn is_zero_padded(text: &[u8]) -> bool {
+    matches!(text, [b'0', b'0'..=b'9', ..] | [b'-', b'0', b'0'..=b'9', ..])
 }
 
 /// The type of a single value.

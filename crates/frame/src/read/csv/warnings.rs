@@ -2,10 +2,13 @@
 
 use datafusion::common::utils::quote_identifier;
 
-use super::stray_quotes::QuotedNewlines;
-use super::type_inference::{ColumnSample, NearMiss};
+use super::near_miss::{DateFormats, FULL_WIDTH, HALF_WIDTH, NearMiss};
+use super::type_inference::{ColumnSample, may_have_thousands};
 use super::value_types::InferredType;
-use starling_files::csv_parse::{normalize_spelling, windows_1252_warning};
+use starling_files::csv_parse::normalize_spelling;
+
+/// The line of a value that a probe has found in the middle of a file.
+pub(super) const UNKNOWN_LINE: u64 = 0;
 
 /// The findings from sampling a file.
 pub(super) struct SampledFile<'a> {
@@ -13,8 +16,6 @@ pub(super) struct SampledFile<'a> {
     /// The names of the columns. `sampled` has their values.
     pub(super) names: &'a [String],
     pub(super) sampled: &'a [ColumnSample],
-    /// True if the encoding was guessed to be Windows-1252.
-    pub(super) is_windows_1252: bool,
     /// True if the user gave the separator.
     pub(super) has_explicit_delimiter: bool,
     /// True if each name but the first begins with a space.
@@ -23,7 +24,6 @@ pub(super) struct SampledFile<'a> {
     pub(super) blank_rows_from: Option<u64>,
     /// The line of the first quote that neither begins nor ends a field.
     pub(super) stray_quote: Option<u64>,
-    pub(super) newlines: QuotedNewlines,
 }
 
 impl SampledFile<'_> {
@@ -32,18 +32,9 @@ impl SampledFile<'_> {
         let columns = self.names.iter().zip(self.sampled);
         let column_warnings =
             columns.filter_map(|(name, sampled)| Some((name.clone(), self.text_column(name, sampled)?)));
-        let file_warnings = [
-            self.guessed_encoding(),
-            self.single_column(),
-            self.leading_spaces(),
-            self.stray_quotes(),
-            self.trailing_blank_rows(),
-        ];
+        let file_warnings =
+            [self.single_column(), self.leading_spaces(), self.stray_quotes(), self.trailing_blank_rows()];
         file_warnings.into_iter().flatten().map(|note| (String::new(), note)).chain(column_warnings).collect()
-    }
-
-    fn guessed_encoding(&self) -> Option<String> {
-        self.is_windows_1252.then(|| windows_1252_warning(self.path))
     }
 
     /// There is only one column, but its name contains another separator than the given one.
@@ -82,14 +73,10 @@ impl SampledFile<'_> {
     /// A quote probably moves text into other fields or rows.
     fn stray_quotes(&self) -> Option<String> {
         // Quotes after spaces have a warning of their own.
-        let stray = self.stray_quote.filter(|_| !self.sampled.iter().any(ColumnSample::has_space_before_quote));
-        let (line, problem) = match (self.newlines, stray) {
-            (QuotedNewlines::MergedRows(line), _) => (line, "a quote joins lines that look like rows into one field"),
-            (_, line) => (line?, "a stray quote, so fields may be shifted or lose their quotes"),
-        };
+        let line = self.stray_quote.filter(|_| !self.sampled.iter().any(ColumnSample::has_space_before_quote))?;
         Some(format!(
-            "{}, line {line}: {problem}; if the quote is text, put its field in quotes and write it twice, or name \
-             another character: option quote",
+            "{}, line {line}: a stray quote, so fields may be shifted or lose their quotes; if the quote is text, put \
+             its field in quotes and write it twice, or name another character: option quote",
             self.path
         ))
     }
@@ -117,25 +104,23 @@ impl SampledFile<'_> {
         let name = quote_identifier(column);
         let advice = match NearMiss::of(&normalize_spelling(text)) {
             Some(NearMiss::Separators) => {
-                "set its thousands separator (option thousands) or decimal separator (option decimal)".to_owned()
+                let problem = if may_have_thousands(text.trim()) { "that value is ambiguous: " } else { "" };
+                format!("{problem}set its thousands separator (option thousands) or decimal separator (option decimal)")
             }
-            Some(NearMiss::NullMarker) => {
+            Some(NearMiss::Placeholder) => {
                 format!("if such strings mean NULL, say so: option nulls={}", sampled.markers())
             }
             Some(NearMiss::Unit(unit)) => {
                 format!("convert it to numbers in the query, such as CAST(replace({name}, '{unit}', '') AS double)")
             }
             Some(NearMiss::Negative) => "write negative numbers with a leading minus sign".to_owned(),
-            Some(NearMiss::Date { has_time: false }) => {
-                let format = date_format(text);
-                format!("convert it to dates in the query, with their format: to_date({name}, '{format}')")
-            }
-            Some(NearMiss::Date { has_time: true }) => {
-                let format = date_format(text);
-                let time = if text.matches(':').count() > 1 { "%H:%M:%S" } else { "%H:%M" };
-                format!(
-                    "convert it to timestamps in the query, with their format: to_timestamp({name}, '{format} {time}')"
-                )
+            Some(NearMiss::Notation) => format!("give it a type: option types={column} double"),
+            Some(NearMiss::FullWidth) => format!(
+                "convert it to numbers in the query: CAST(translate({name}, '{FULL_WIDTH}', '{HALF_WIDTH}') AS double)"
+            ),
+            Some(NearMiss::LongInteger) => format!("give it a type: option types={column} decimal(38,0)"),
+            Some(NearMiss::Date { formats, has_time }) => {
+                date_advice(&name, sampled.date_formats().unwrap_or(formats), has_time.then_some(text))
             }
             None => format!(
                 "if it means NULL, say so: option nulls={}; if its row is not a record, leave that out: options \
@@ -143,10 +128,8 @@ impl SampledFile<'_> {
                 sampled.markers()
             ),
         };
-        Some(format!(
-            "column {column} is text, not {what}, because of {text:?} in {}, line {line}; {advice}",
-            self.path
-        ))
+        let place = if line == UNKNOWN_LINE { self.path.to_owned() } else { format!("{}, line {line}", self.path) };
+        Some(format!("column {column} is text, not {what}, because of {text:?} in {place}; {advice}"))
     }
 }
 
@@ -159,10 +142,25 @@ pub(super) fn long_numbers_note(column: &str, kind: InferredType, path: &str) ->
     )
 }
 
-/// The format of dates that are written like `text`, with the day first.
-fn date_format(text: &str) -> String {
-    match text.chars().find(|character| matches!(character, '/' | '.' | '-')) {
-        Some(separator) => format!("%d{separator}%m{separator}%Y"),
-        None => "%d %b %Y".to_owned(),
+/// The advice for a column of dates in one of these formats. `time` is one of its values, if they have times.
+fn date_advice(name: &str, formats: DateFormats, time: Option<&str>) -> String {
+    let convert = |format: &str| match time {
+        None => format!("to_date({name}, '{format}')"),
+        Some(text) => format!("to_timestamp({name}, '{format} {}')", time_format(text)),
+    };
+    let what = if time.is_some() { "timestamps" } else { "dates" };
+    let conversions: Vec<String> = formats.formats().map(convert).collect();
+    format!("convert it to {what} in the query, with their format: {}", conversions.join(" or "))
+}
+
+/// The format of the time in a timestamp that is written like `text`.
+fn time_format(text: &str) -> &'static str {
+    let has_seconds = text.matches(':').count() > 1;
+    let text = text.trim_end().to_ascii_uppercase();
+    match (text.ends_with("AM") || text.ends_with("PM"), has_seconds) {
+        (true, true) => "%I:%M:%S %p",
+        (true, false) => "%I:%M %p",
+        (false, true) => "%H:%M:%S",
+        (false, false) => "%H:%M",
     }
 }

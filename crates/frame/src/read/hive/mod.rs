@@ -29,7 +29,7 @@ const FILES_PER_BATCH: usize = 8192;
 pub(crate) type PartitionColumns = Vec<(String, DataType)>;
 
 /// The decoded keys and values in the directories of one file. `None` is NULL.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartitionPath(Vec<(String, Option<String>)>);
 
 impl PartitionPath {

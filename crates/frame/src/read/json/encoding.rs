@@ -1,4 +1,4 @@
-//! Converts JSON text in UTF-16, which some Windows programs write, to UTF-8.
+//! Converts JSON text in UTF-16, which some Windows programs write, to UTF-8. It must have a byte-order mark.
 
 use bytes::Bytes;
 use datafusion::error::{DataFusionError, Result};
@@ -8,14 +8,9 @@ use futures::{StreamExt, TryStreamExt};
 use crate::read::utf8::transcode_to_utf8;
 use starling_files::csv_parse::Encoding;
 
-/// Detects UTF-16 from the first bytes of a JSON text; `None` for UTF-8. Without a byte-order mark it relies on the
-/// first character being ASCII, so that one of its two bytes is zero.
-pub(super) fn utf_16_name(text: &[u8]) -> Option<&'static str> {
-    match text {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Some("utf-16le"),
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Some("utf-16be"),
-        _ => None,
-    }
+/// The encoding of a text that begins with the byte-order mark of UTF-16.
+pub(super) fn marked_utf_16(text: &[u8]) -> Option<Encoding> {
+    Encoding::of_mark(text).map(|(encoding, _)| encoding).filter(|encoding| *encoding != Encoding::Utf8)
 }
 
 /// Converts a stream of a whole JSON text to UTF-8.
@@ -26,7 +21,7 @@ pub(super) fn json_in_utf8(mut chunks: BoxStream<'static, Result<Bytes>>) -> Box
             let Some(next) = chunks.try_next().await? else { break };
             first = if first.is_empty() { next } else { [&first[..], &next[..]].concat().into() };
         }
-        let encoding = utf_16_name(&first).and_then(Encoding::of_name);
+        let encoding = marked_utf_16(&first);
         let all = stream::iter([Ok(first)]).chain(chunks).boxed();
         Ok::<_, DataFusionError>(transcode_to_utf8(encoding.and_then(|encoding| encoding.transcoder()), all))
     };
@@ -41,15 +36,12 @@ mod tests {
     async fn utf_16_does_not_depend_on_chunk_size() {
         let text = "{\"town\": \"Łódź\"}\n{\"town\": \"東京\"}\n";
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-            for bom in ["", "\u{feff}"] {
-                let bytes: Vec<u8> = format!("{bom}{text}").encode_utf16().flat_map(to_bytes).collect();
-                for chunk_size in [1, 3, 1000] {
-                    let chunks: Vec<_> =
-                        bytes.chunks(chunk_size).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
-                    let converted = json_in_utf8(stream::iter(chunks).boxed()).map_ok(|chunk| chunk.to_vec());
-                    let converted: Vec<Vec<u8>> = converted.try_collect().await.unwrap();
-                    assert_eq!(String::from_utf8(converted.concat()).unwrap(), text, "{bom:?} by {chunk_size}");
-                }
+            let bytes: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(to_bytes).collect();
+            for chunk_size in [1, 3, 1000] {
+                let chunks: Vec<_> = bytes.chunks(chunk_size).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
+                let converted = json_in_utf8(stream::iter(chunks).boxed()).map_ok(|chunk| chunk.to_vec());
+                let converted: Vec<Vec<u8>> = converted.try_collect().await.unwrap();
+                assert_eq!(String::from_utf8(converted.concat()).unwrap(), text, "by {chunk_size}");
             }
         }
     }

@@ -24,6 +24,7 @@ use super::reader::{JsonFile, RecordReader, path_prefix};
 use super::records::RecordLayout;
 use crate::exec::mesh_exec::MeshSession;
 use crate::exec::node;
+use crate::notes;
 use crate::read::csv::OnBadRow;
 
 /// The sampling budget in bytes for all files together: on workers' disks, and in object stores.
@@ -169,10 +170,8 @@ pub(super) async fn infer_schema(
     let mut records = JsonShape::default();
     sampled.into_iter().for_each(|sampled| records.widen(sampled.records));
     if records == JsonShape::Nothing {
-        tracing::warn!(
-            "there is no record in {}, so the table has no columns: give a schema",
-            describe_files(&root, files)
-        );
+        let files = describe_files(&root, files);
+        notes::warn(format!("there is no record in {files}, so the table has no columns: give a schema"));
     }
     if records.keys() > KEYS_MAX {
         return Err(JsonTableError::Keys { path: describe_files(&root, files), limit: KEYS_MAX }.into());

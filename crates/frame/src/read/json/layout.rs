@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore};
 use serde::de::IgnoredAny;
 
-use super::encoding::utf_16_name;
+use super::encoding::marked_utf_16;
 use super::records::RecordLayout;
 use crate::read::decompress::decompress_stream;
 use starling_bag::csv_files::BYTE_ORDER_MARK;
@@ -57,7 +57,7 @@ async fn detect_layout(
 
 /// The layout of a file that begins with this text; `None` for an empty one.
 fn layout_of_prefix(text: &[u8]) -> Option<RecordLayout> {
-    if utf_16_name(text).is_some() {
+    if marked_utf_16(text).is_some() {
         // Only whole files are converted to UTF-8.
         return Some(RecordLayout::Either);
     }
@@ -85,13 +85,14 @@ mod tests {
             ("\u{feff} [\n{\"n\": 1}]", Some(RecordLayout::Array)),
             ("[]", Some(RecordLayout::Array)),
             ("{\n  \"n\": 1\n}\n{", Some(RecordLayout::Either)),
-            ("{\0\"\0", Some(RecordLayout::Either)),
-            ("\0[\0\n", Some(RecordLayout::Either)),
             (" \n", None),
             ("", None),
         ];
         for (text, layout) in layouts {
             assert_eq!(layout_of_prefix(text.as_bytes()), layout, "{text:?}");
+        }
+        for utf_16 in [b"\xff\xfe{\0", b"\xfe\xff\0["] {
+            assert_eq!(layout_of_prefix(utf_16), Some(RecordLayout::Either));
         }
     }
 }

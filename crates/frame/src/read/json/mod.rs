@@ -6,7 +6,7 @@
 //!
 //! `serde_json` validates the text and finds the end of each record (`records`). The record is then split without
 //! decoding (`value`), and its values go straight into Arrow columns (`columns`). Malformed or mismatched records can
-//! be skipped. The client then logs their number and the first error.
+//! be skipped. The client then reports them among the query's notes.
 
 mod arrow_fallback;
 mod columns;
@@ -27,10 +27,13 @@ mod sink;
 mod source;
 #[cfg(test)]
 mod tests;
-mod value;
+mod truncation;
+pub(crate) mod value;
 
 pub use error::JsonTableError;
 pub(crate) use format::{JsonFileFormat, JsonFileFormatFactory};
 pub use non_finite::json_writer;
+pub(crate) use reader::path_prefix;
 pub(crate) use sink::{JsonRowsSink, as_json_sink};
 pub(crate) use source::{JsonFileSource, JsonScanOptions};
+pub(crate) use truncation::find_fault;

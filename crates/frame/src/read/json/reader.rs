@@ -17,9 +17,10 @@ use super::columns::TypeOrigin;
 use super::encoding::json_in_utf8;
 use super::error::JsonTableError;
 use super::mismatch::JsonMismatch;
-use super::records::{JsonRecord, RecordLayout, RecordSplitter, ResumeAt};
+use super::records::{JsonRecord, RecordFault, RecordLayout, RecordSplitter, ResumeAt};
 use crate::read::csv::OnBadRow;
 use crate::read::decompress::decompress_stream;
+use crate::read::skipped_rows::{PartSkips, SkipCounter};
 
 /// The size of the first read past the end of a range, to complete its last line. Each further read doubles it.
 const TAIL_BYTES: u64 = 64 << 10;
@@ -40,7 +41,7 @@ pub(super) struct JsonFile {
 }
 
 /// The prefix of the paths or URLs of files in the store with this URL.
-pub(super) fn path_prefix(store: &str) -> String {
+pub(crate) fn path_prefix(store: &str) -> String {
     if store.starts_with("file:") { "/".to_owned() } else { starling_files::paths::without_references(store) }
 }
 
@@ -61,7 +62,7 @@ impl JsonFile {
 
     /// Streams a range, and then the bytes after it for as long as the caller polls. A whole file in UTF-16 is
     /// converted to UTF-8.
-    fn text(&self, range: Range<u64>) -> Result<BoxStream<'static, Result<Bytes>>> {
+    pub(super) fn text(&self, range: Range<u64>) -> Result<BoxStream<'static, Result<Bytes>>> {
         if range.is_empty() {
             return Ok(stream::empty().boxed());
         }
@@ -95,14 +96,6 @@ impl JsonFile {
     }
 }
 
-/// The records that were skipped because they are malformed or do not match the schema.
-#[derive(Debug, Default)]
-pub(super) struct SkippedRecords {
-    pub(super) records: usize,
-    /// The position and error of the first one.
-    pub(super) first: Option<String>,
-}
-
 /// Reads the records of a file, or of a part of it.
 pub(super) struct RecordReader {
     file: JsonFile,
@@ -113,7 +106,10 @@ pub(super) struct RecordReader {
     /// Lines that begin at this offset or later belong to the next part.
     end: u64,
     on_bad_row: OnBadRow,
-    skipped: SkippedRecords,
+    skipped: PartSkips,
+    /// If bad rows are skipped: the newlines between `offset` and `counted_to`, for the line numbers of later parts.
+    newlines: u64,
+    counted_to: u64,
 }
 
 impl RecordReader {
@@ -133,28 +129,39 @@ impl RecordReader {
         let offset = range.start.saturating_sub(1);
         let text = if range.is_empty() { stream::empty().boxed() } else { file.text(offset..range.end)? };
         let records = RecordSplitter::new(layout, range.start);
-        Ok(RecordReader { text, records, offset, end, file, on_bad_row, skipped: SkippedRecords::default() })
+        let skipped = PartSkips::default();
+        Ok(RecordReader { text, records, offset, end, file, on_bad_row, skipped, newlines: 0, counted_to: offset })
     }
 
-    /// The offset in the file at which the text begins.
-    pub(super) fn start(&self) -> u64 {
-        self.offset
+    /// Counts a skipped record, which follows `lines` lines of the text.
+    pub(super) fn skip(&mut self, lines: u64, problem: impl fmt::Display) {
+        self.skipped.add(|| (lines, problem.to_string()));
     }
 
-    /// The records that were skipped so far.
-    pub(super) fn skipped(&self) -> &SkippedRecords {
-        &self.skipped
+    /// Reports the records that were skipped so far.
+    pub(super) fn report_skipped(&self, counter: &SkipCounter) {
+        if self.on_bad_row != OnBadRow::Skip {
+            return;
+        }
+        let path = self.file.path();
+        counter.add(&path, self.offset, &self.skipped);
+        if self.counted_to == self.next_offset() {
+            counter.add_newlines(&path, self.offset..self.counted_to, self.newlines);
+        }
     }
 
-    /// Counts a skipped record, which follows `lines` lines of the text. In a part of a file it is named by its byte
-    /// offset, since its line number would cost another read.
-    pub(super) fn skip(&mut self, lines: u64, line_start: u64, problem: impl fmt::Display) {
-        self.skipped.records += 1;
-        let offset = self.offset;
-        self.skipped.first.get_or_insert_with(|| match offset {
-            0 => format!("line {}: {problem}", lines + 1),
-            _ => format!("the line at byte {line_start}: {problem}"),
-        });
+    /// The offset at which the text of the next part begins.
+    fn next_offset(&self) -> u64 {
+        self.end.saturating_sub(1)
+    }
+
+    fn fill(&mut self, bytes: &[u8]) {
+        if self.on_bad_row == OnBadRow::Skip {
+            let own_bytes = self.next_offset().saturating_sub(self.counted_to).min(bytes.len() as u64);
+            self.newlines += memchr_iter(b'\n', &bytes[..own_bytes as usize]).count() as u64;
+            self.counted_to += own_bytes;
+        }
+        self.records.fill(bytes);
     }
 
     /// Calls `consume` with each record until it breaks. Returns false if there are no more records.
@@ -165,22 +172,22 @@ impl RecordReader {
     ) -> Result<bool> {
         let skips = self.on_bad_row == OnBadRow::Skip;
         loop {
-            let (lines, line_start, mismatch) = match self.records.next() {
+            let (lines, mismatch) = match self.records.next() {
                 Ok(Some(record)) if record.line_start >= self.end => {
                     self.records.close();
                     return Ok(false);
                 }
-                Ok(Some(record)) => match (record.lines, record.line_start, consume(record)) {
-                    (_, _, Ok(ControlFlow::Continue(()))) => continue,
-                    (_, _, Ok(ControlFlow::Break(()))) => return Ok(true),
-                    (lines, line_start, Err(mismatch)) => (lines, line_start, mismatch),
+                Ok(Some(record)) => match (record.lines, consume(record)) {
+                    (_, Ok(ControlFlow::Continue(()))) => continue,
+                    (_, Ok(ControlFlow::Break(()))) => return Ok(true),
+                    (lines, Err(mismatch)) => (lines, mismatch),
                 },
                 Ok(None) => {
                     if self.records.is_at_end() {
                         return Ok(false);
                     }
                     match self.text.try_next().await? {
-                        Some(bytes) => self.records.fill(&bytes),
+                        Some(bytes) => self.fill(&bytes),
                         None => self.records.end(),
                     }
                     continue;
@@ -190,9 +197,10 @@ impl RecordReader {
                     return Ok(false);
                 }
                 Err(malformed) => {
-                    let can_skip = self.records.skip_malformed(&malformed);
+                    // Text in another encoding is valid data, which would be lost.
+                    let can_skip = malformed.fault != RecordFault::Encoding && self.records.skip_malformed(&malformed);
                     if skips && can_skip {
-                        self.skip(malformed.lines, malformed.line_start, malformed.message);
+                        self.skip(malformed.lines, malformed.message);
                         continue;
                     }
                     let line = self.file.line(self.offset, malformed.lines).await;
@@ -204,7 +212,7 @@ impl RecordReader {
             if !skips {
                 return Err(self.mismatch(lines, mismatch, type_origin).await.into());
             }
-            self.skip(lines, line_start, mismatch);
+            self.skip(lines, mismatch);
         }
     }
 

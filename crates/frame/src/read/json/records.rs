@@ -6,8 +6,8 @@ use memchr::{memchr_iter, memrchr};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::encoding::utf_16_name;
-use super::repair::{RepairedEnd, repair_record};
+use super::encoding::marked_utf_16;
+use super::repair::{RepairedEnd, is_cut_off, repair_record};
 use super::value::JsonValue;
 use starling_bag::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
@@ -42,6 +42,17 @@ pub(super) struct MalformedRecord {
     pub(super) line_start: u64,
     pub(super) message: String,
     pub(super) resume: ResumeAt,
+    pub(super) fault: RecordFault,
+}
+
+/// The kind of a malformed record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RecordFault {
+    Syntax,
+    /// The input ends within the record.
+    Truncated,
+    /// The text is not UTF-8.
+    Encoding,
 }
 
 /// Where reading can resume after a malformed record.
@@ -59,7 +70,7 @@ pub(super) enum ResumeAt {
 pub(super) struct RecordSplitter {
     layout: RecordLayout,
     buffer: Vec<u8>,
-    /// The last record with the missing escapes added, if it needed any.
+    /// The last record as valid JSON, if it needed a repair.
     repaired: Vec<u8>,
     /// The read position in the buffer.
     cursor: usize,
@@ -143,28 +154,32 @@ impl RecordSplitter {
         if self.buffer.len() - start < self.retry_at_bytes && !self.at_end {
             return Ok(None);
         }
-        let malformed = |lines: u64, message: String| MalformedRecord {
+        let malformed = |lines: u64, message: String, fault: RecordFault| MalformedRecord {
             lines,
             line_start,
             message,
             resume: ResumeAt::MalformedText,
+            fault,
         };
         let bytes = &self.buffer[start..];
-        if utf_16_name(bytes).is_some() {
-            let message = "the text is in UTF-16, which is read only in whole files: convert the file to UTF-8";
-            return Err(malformed(lines, message.to_owned()));
+        // In UTF-16, one byte of an ASCII character is zero.
+        if matches!(bytes, [1..=0x7f, 0, ..] | [0, 1..=0x7f, ..]) || marked_utf_16(bytes).is_some() {
+            let message = "the text is in UTF-16, which is read only in whole files with a byte-order mark: convert \
+                           the file to UTF-8";
+            return Err(malformed(lines, message.to_owned(), RecordFault::Encoding));
         }
         if bytes.first() != Some(&b'{') {
             let is_array = bytes.first() == Some(&b'[');
             let what = if is_array { "an array" } else { "something else" };
-            return Err(malformed(lines, format!("Not valid JSON records: expected an object, found {what}")));
+            let message = format!("Not valid JSON records: expected an object, found {what}");
+            return Err(malformed(lines, message, RecordFault::Syntax));
         }
         let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
         let mut is_repaired = false;
         let length = match values.next() {
             None => return Ok(None),
             Some(Ok(_)) => values.byte_offset(),
-            Some(Err(error)) if !self.at_end && (error.is_eof() || is_at_input_end(bytes, &error)) => {
+            Some(Err(error)) if !self.at_end && is_cut_off(bytes, &error) => {
                 self.retry_at_bytes = 2 * bytes.len();
                 return Ok(None);
             }
@@ -177,12 +192,14 @@ impl RecordSplitter {
                     self.retry_at_bytes = 2 * bytes.len();
                     return Ok(None);
                 }
-                RepairedEnd::Incomplete | RepairedEnd::Never => {
+                end @ (RepairedEnd::Incomplete | RepairedEnd::Never) => {
+                    let is_truncated = matches!(end, RepairedEnd::Incomplete) || is_cut_off(bytes, &error);
+                    let fault = if is_truncated { RecordFault::Truncated } else { RecordFault::Syntax };
                     let (line, column) = (error.line() as u64, error.column());
                     let text = error.to_string();
                     let text = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
                     let message = format!("Not valid JSON: {text} (character {column})");
-                    return Err(malformed(lines + line.saturating_sub(1), message));
+                    return Err(malformed(lines + line.saturating_sub(1), message, fault));
                 }
             },
         };
@@ -193,7 +210,13 @@ impl RecordSplitter {
             Ok(text) => Ok(Some(JsonRecord { value: JsonValue::new(text), lines, line_start })),
             Err(_) => {
                 let message = "the text is not UTF-8; convert the file".to_owned();
-                Err(MalformedRecord { lines, line_start, message, resume: ResumeAt::NextText })
+                Err(MalformedRecord {
+                    lines,
+                    line_start,
+                    message,
+                    resume: ResumeAt::NextText,
+                    fault: RecordFault::Encoding,
+                })
             }
         }
     }
@@ -259,7 +282,8 @@ impl RecordSplitter {
 
     /// The error for a malformed array, after which reading cannot resume.
     fn array_error(&self, message: String) -> MalformedRecord {
-        MalformedRecord { lines: self.lines, line_start: self.line_start, message, resume: ResumeAt::Never }
+        let (lines, line_start) = (self.lines, self.line_start);
+        MalformedRecord { lines, line_start, message, resume: ResumeAt::Never, fault: RecordFault::Syntax }
     }
 
     /// Skips a malformed record: to the next line that may begin a record, or to the array's next item. Returns false
@@ -331,16 +355,6 @@ impl RecordSplitter {
     }
 }
 
-/// True if the error is at the end of the bytes. A number that is cut off there looks invalid.
-fn is_at_input_end(bytes: &[u8], error: &serde_json::Error) -> bool {
-    let lines_before = error.line().saturating_sub(1);
-    let line_start = match lines_before.checked_sub(1) {
-        None => 0,
-        Some(last) => memchr_iter(b'\n', bytes).nth(last).map_or(0, |newline| newline + 1),
-    };
-    line_start + error.column() >= bytes.len()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -389,6 +403,29 @@ mod tests {
             let expected = r#"{"a\"": "x\u0009y", "b": ["\u0009}"]}"#;
             assert_eq!(found, [(0, expected.to_owned()), (1, "{}".to_owned())], "{chunk_size}");
         }
+    }
+
+    #[test]
+    fn bare_floats_are_replaced() {
+        let text = "{\"NaN\": NaN, \"b\": [-Infinity,Infinity, -1], \"c\": \"a NaN\"}\n{\"a\":-Infinity}";
+        let expected = [r#"{"NaN": null, "b": ["-Infinity","Infinity", -1], "c": "a NaN"}"#, r#"{"a":"-Infinity"}"#];
+        for chunk_size in 1..=text.len() {
+            let found = records(RecordLayout::Lines, text, chunk_size).unwrap();
+            assert_eq!(found, [(0, expected[0].to_owned()), (1, expected[1].to_owned())], "{chunk_size}");
+        }
+        for broken in ["{\"a\": NaNa}\n{}", "{\"a\": Nan}\n{}", "{\"a\": NaN\n{}\n{}"] {
+            assert_eq!(records(RecordLayout::Lines, broken, 1000).unwrap_err().fault, RecordFault::Syntax, "{broken}");
+        }
+    }
+
+    #[test]
+    fn a_record_that_is_cut_anywhere_is_truncated() {
+        let text = r#"{"a": -1.5e3, "b": [true, NaN, -Infinity], "c": "x\u00e9", "d": {"e": 2.5}}"#;
+        for end in 1..text.len() {
+            let fault = records(RecordLayout::Lines, &text[..end], 1000).unwrap_err().fault;
+            assert_eq!(fault, RecordFault::Truncated, "{}", &text[..end]);
+        }
+        assert_eq!(records(RecordLayout::Lines, "{\"a\": 1,}", 1000).unwrap_err().fault, RecordFault::Syntax);
     }
 
     #[test]

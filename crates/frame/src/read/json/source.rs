@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::columns::{ObjectColumn, TypeOrigin};
 use super::mismatch::{JsonColumnError, LateMismatches};
-use super::reader::{JsonFile, RecordReader, SkippedRecords, path_prefix};
+use super::reader::{JsonFile, RecordReader, path_prefix};
 use super::records::{JsonRecord, RecordLayout};
 use crate::read::csv::OnBadRow;
 use crate::read::skipped_rows::SkipCounter;
@@ -186,7 +186,6 @@ impl FileOpener for JsonOpener {
             compression: self.compression,
         };
         let reader = JsonBatchReader {
-            path: file.path(),
             reader: RecordReader::open(file, range, self.options.layout, self.options.on_bad_row)?,
             columns: ObjectColumn::new(
                 self.schema.fields(),
@@ -209,7 +208,6 @@ impl FileOpener for JsonOpener {
 
 /// Reads the rows of a file, or of a part of it, as batches.
 struct JsonBatchReader {
-    path: String,
     reader: RecordReader,
     columns: ObjectColumn,
     schema: SchemaRef,
@@ -222,12 +220,12 @@ impl JsonBatchReader {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         let JsonScanOptions { type_origin, on_bad_row, .. } = self.options;
         let JsonBatchReader { reader, columns, batch_size, .. } = self;
-        // For each row the number of lines before it, and the offset of its line, for errors.
+        // For each row the number of lines before it, for errors.
         let mut positions = Vec::with_capacity(*batch_size);
         let mut nbytes = 0;
         let consume = |record: JsonRecord<'_>| {
             columns.push(record.value)?;
-            positions.push((record.lines, record.line_start));
+            positions.push(record.lines);
             nbytes += record.value.raw().len();
             let is_full = positions.len() >= *batch_size || nbytes >= BATCH_BYTES_MAX;
             Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -242,7 +240,7 @@ impl JsonBatchReader {
             Ok(columns) => columns,
             Err(JsonColumnError::Arrow(error)) => return Err(error.into()),
             Err(JsonColumnError::Mismatch(row, mismatch)) => {
-                return Err(reader.mismatch(position_of(row).0, mismatch, type_origin).await.into());
+                return Err(reader.mismatch(position_of(row), mismatch, type_origin).await.into());
             }
         };
         let mut rows = positions.len();
@@ -251,8 +249,7 @@ impl JsonBatchReader {
             for (row, mismatch) in late_mismatches.rows {
                 // A row is counted once, even if it does not fit in several columns.
                 if is_valid.get_mut(row).is_some_and(std::mem::take) {
-                    let (lines, line_start) = position_of(row);
-                    reader.skip(lines, line_start, mismatch);
+                    reader.skip(position_of(row), mismatch);
                 }
             }
             rows = is_valid.iter().filter(|is_valid| **is_valid).count();
@@ -267,9 +264,6 @@ impl JsonBatchReader {
 impl Drop for JsonBatchReader {
     /// Reports the skipped rows, also if the query stopped early.
     fn drop(&mut self) {
-        let SkippedRecords { records, first } = self.reader.skipped();
-        if let Some(first) = first {
-            self.skip_counter.add(&self.path, self.reader.start(), *records, first);
-        }
+        self.reader.report_skipped(&self.skip_counter);
     }
 }

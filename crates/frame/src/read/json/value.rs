@@ -7,10 +7,10 @@ use memchr::memchr2;
 
 /// A value within valid JSON text, without whitespace around it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct JsonValue<'a>(&'a str);
+pub(crate) struct JsonValue<'a>(&'a str);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum JsonKind {
+pub(crate) enum JsonKind {
     Null,
     Boolean,
     Number,
@@ -21,16 +21,16 @@ pub(super) enum JsonKind {
 
 impl<'a> JsonValue<'a> {
     /// Wraps the text of a value, which must be valid JSON.
-    pub(super) fn new(text: &'a str) -> JsonValue<'a> {
+    pub(crate) fn new(text: &'a str) -> JsonValue<'a> {
         JsonValue(text.trim_ascii())
     }
 
     /// The source text of the value.
-    pub(super) fn raw(self) -> &'a str {
+    pub(crate) fn raw(self) -> &'a str {
         self.0
     }
 
-    pub(super) fn kind(self) -> JsonKind {
+    pub(crate) fn kind(self) -> JsonKind {
         match self.0.as_bytes().first() {
             Some(b'n') | None => JsonKind::Null,
             Some(b't' | b'f') => JsonKind::Boolean,
@@ -42,7 +42,7 @@ impl<'a> JsonValue<'a> {
     }
 
     /// The unescaped content of a string; `None` if it contains a lone surrogate.
-    pub(super) fn text(self) -> Option<Cow<'a, str>> {
+    pub(crate) fn text(self) -> Option<Cow<'a, str>> {
         let inner = self.0.get(1..self.0.len().saturating_sub(1))?;
         match memchr::memchr(b'\\', inner.as_bytes()) {
             None => Some(Cow::Borrowed(inner)),
@@ -51,13 +51,13 @@ impl<'a> JsonValue<'a> {
     }
 
     /// The items of a list.
-    pub(super) fn items(self) -> impl Iterator<Item = JsonValue<'a>> {
+    pub(crate) fn items(self) -> impl Iterator<Item = JsonValue<'a>> {
         let mut rest = InnerValues::of_container(self.0);
         std::iter::from_fn(move || rest.value())
     }
 
     /// The keys and values of an object, in order. A key with a lone surrogate is returned still escaped.
-    pub(super) fn fields(self) -> impl Iterator<Item = (Cow<'a, str>, JsonValue<'a>)> {
+    pub(crate) fn fields(self) -> impl Iterator<Item = (Cow<'a, str>, JsonValue<'a>)> {
         let mut rest = InnerValues::of_container(self.0);
         std::iter::from_fn(move || {
             let key = rest.value()?;

@@ -8,12 +8,14 @@
 //! ```
 
 mod convert;
+mod empty_structs;
 mod footer;
 mod write_intervals;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::internal_datafusion_err;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::datasource::listing::PartitionedFile;
@@ -21,13 +23,17 @@ use datafusion::datasource::physical_plan::parquet::ParquetRowSelection;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use starling_lake::{ColumnMapping, DeletedRows};
 
 use self::convert::{ConversionFactory, has_interval};
+pub use self::empty_structs::{schema_without_empty_structs, without_empty_structs};
 use self::footer::FooterRewriter;
-pub(crate) use self::write_intervals::with_writable_intervals;
+use self::write_intervals::with_writable_intervals;
 use crate::codec::file_scan::file_scan_config;
 
 /// A file's metadata from the table's log, attached to its `PartitionedFile` as an extension.
@@ -105,6 +111,20 @@ pub(crate) fn with_row_selections(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dy
         Ok(Transformed::yes(DataSourceExec::from_data_source(scan)))
     });
     selected.data()
+}
+
+/// Converts the columns whose types Parquet's writer lacks.
+pub(crate) fn with_writable_types(
+    schema: SchemaRef,
+    rows: SendableRecordBatchStream,
+) -> (SchemaRef, SendableRecordBatchStream) {
+    let (schema, rows) = with_writable_intervals(schema, rows);
+    let writable = schema_without_empty_structs(&schema);
+    if writable == schema {
+        return (schema, rows);
+    }
+    let rows = rows.map(|batch| Ok(without_empty_structs(&batch?)?));
+    (Arc::clone(&writable), Box::pin(RecordBatchStreamAdapter::new(writable, rows)))
 }
 
 fn files_of(scan: &FileScanConfig) -> impl Iterator<Item = &PartitionedFile> {

@@ -13,7 +13,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::StreamExt;
 
 /// Narrows `MonthDayNano` columns to `DayTime`. A value that would lose information is an error.
-pub(crate) fn with_writable_intervals(
+pub(super) fn with_writable_intervals(
     schema: SchemaRef,
     rows: SendableRecordBatchStream,
 ) -> (SchemaRef, SendableRecordBatchStream) {

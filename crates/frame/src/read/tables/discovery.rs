@@ -16,7 +16,10 @@ use super::listing::{FileListing, FileNames, list_location, look_up_files};
 use super::locations::{display_location, exists_locally, is_local_glob, urls_of};
 use super::options::{FormatOptions, explain_option_error, unknown_option_error};
 use super::schema_inference::TableFiles;
+use super::skipped_files::{OtherExtensions, without_ignore_option};
 use super::{TableError, TableFormat, TableOptions, TableSource, lake};
+use crate::notes;
+use crate::read::bad_files::FileContent;
 use crate::read::csv::{self, CsvReadOptions, OnBadRow};
 use crate::read::hive::{self, PartitionColumns};
 use crate::read::json::JsonFileFormat;
@@ -39,6 +42,7 @@ impl ResolvedSource {
         let mut files = TableFiles::new(state, urls.iter().flatten())?;
         let all_urls: Vec<&ListingTableUrl> = urls.iter().flatten().collect();
         let found = look_up_files(state.config(), all_urls).await?;
+        let other_extensions = OtherExtensions::of(&source.settings)?;
         let (mut kind, mut is_uniform) = (None::<FileKind>, true);
         // A file that is named explicitly is read even inside a lake table.
         let (mut searched_urls, mut csv_locations) = (Vec::new(), Vec::new());
@@ -64,12 +68,20 @@ impl ResolvedSource {
                 if is_glob || !listing.is_file {
                     searched_urls.push(url.clone());
                 }
-                let by_name = kind.as_ref().filter(|_| source.format.is_none());
-                files.add(
-                    url,
-                    by_name.map_or(FileNames::All, |kind| FileNames::Extension(kind.format, kind.compression)),
-                    listing,
-                )?;
+                let names = match &kind {
+                    Some(kind) if source.format.is_none() => {
+                        FileNames::Extension(kind.format, kind.compression, other_extensions)
+                    }
+                    _ => FileNames::All,
+                };
+                names.check_skipped(location, &listing)?;
+                if !listing.skipped.is_empty() {
+                    let skipped = abbreviate_names(&listing.skipped);
+                    notes::warn(format!(
+                        "{location} has files without a known extension, which are skipped: {skipped}"
+                    ));
+                }
+                files.add(url, names, listing)?;
             }
         }
         let kind = kind.ok_or(TableError::NoLocation)?;
@@ -89,7 +101,7 @@ impl ResolvedSource {
         source: &TableSource,
     ) -> Result<Option<Arc<dyn FileFormat>>, TableError> {
         let TableOptions { infer_rows, on_bad_row, .. } = source.options;
-        let (format, settings) = (self.kind.format, &source.settings);
+        let (format, settings) = (self.kind.format, &without_ignore_option(&source.settings));
         let can_skip = matches!(format, TableFormat::Csv | TableFormat::Tsv | TableFormat::Json);
         if on_bad_row == OnBadRow::Skip && !can_skip {
             return Err(TableError::NoSkipping { format });
@@ -124,11 +136,13 @@ impl ResolvedSource {
 
     /// Makes the table for the format that [`ResolvedSource::format`] gave.
     pub(super) async fn into_table(
-        self,
+        mut self,
         state: &dyn Session,
         format: Arc<dyn FileFormat>,
         source: &TableSource,
+        skips_bad_files: bool,
     ) -> Result<Arc<dyn TableProvider>, TableError> {
+        self.files.checked_content = FileContent::of(self.kind.format).filter(|_| skips_bad_files);
         let schema = source.options.schema.clone();
         Ok(Arc::new(self.files.into_table(state, self.kind.format, format, schema, self.partitions).await?))
     }
@@ -217,11 +231,6 @@ async fn list_nonempty(
         (true, true) if exists_locally(url) => Err(TableError::OnlyHere { location }),
         (true, true) => Err(TableError::NoFiles { location }),
         (true, false) => Err(unknown_files_error(location, &listing.skipped)),
-        (false, true) => Ok(listing),
-        (false, false) => {
-            let files = abbreviate_names(&listing.skipped);
-            tracing::warn!("{location} has files without a known extension, which are skipped: {files}");
-            Ok(listing)
-        }
+        (false, _) => Ok(listing),
     }
 }

@@ -9,6 +9,7 @@ use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Constraints, ScalarValue, plan_datafusion_err, plan_err, project_schema};
 use datafusion::datasource::file_format::FileFormat;
+use datafusion::datasource::file_format::avro::AvroFormat;
 use datafusion::datasource::listing::helpers::evaluate_partition_prefix;
 use datafusion::datasource::listing::{ListingTableUrl, PartitionedFile};
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder};
@@ -25,13 +26,18 @@ use futures::future::try_join_all;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 
+use super::avro_ends;
+use super::error::into_query_error;
 use super::insert::Insertion;
 use super::listing::{FileListing, FileNames, list_location, look_up_files, relative_path};
 use super::locations::display_location;
 use super::many_files::WorkerFiles;
 use super::statistics::{StatisticsReader, common_ordering, ordering_across_files};
 use crate::async_methods::forward;
+use crate::notes::NoteScope;
+use crate::read::bad_files::BadFileFilter;
 use crate::read::hive::{self, PartitionPath};
+use crate::read::json::path_prefix;
 use crate::read::parquet_adapter;
 
 /// With more files, the plan has the statistics of only a sample, and scans read the other footers. Exact statistics
@@ -49,6 +55,8 @@ pub(crate) struct FileTable {
     pub(super) schema: TableSchema,
     /// True if a filter such as `month = 1` determines the only directory to list, because no `month=01` exists.
     pub(super) has_canonical_paths: bool,
+    /// Set if corrupt and truncated files are left out.
+    pub(super) bad_files: Option<BadFileFilter>,
     pub(super) declaration: Declaration,
 }
 
@@ -113,8 +121,13 @@ impl FileTable {
             });
         }
         let (mut files, mut seen) = (Vec::new(), HashSet::new());
-        for (listing, (url, _)) in try_join_all(listings).await?.into_iter().zip(&self.locations) {
-            for file in listing.files.into_iter().filter(|file| file.size > 0 && seen.insert(file.location.clone())) {
+        for (listing, (url, names)) in try_join_all(listings).await?.into_iter().zip(&self.locations) {
+            // A log may have been rotated since the table was made.
+            let location = display_location(url, url.prefix());
+            names.check_skipped(&location, &listing).map_err(|error| into_query_error(error.into()))?;
+            // An empty file has no rows, but it may have to be reported as a bad one.
+            let is_needed = |file: &ObjectMeta| file.size > 0 || self.bad_files.is_some();
+            for file in listing.files.into_iter().filter(|file| is_needed(file) && seen.insert(file.location.clone())) {
                 let values = self.partition_values(url, &file)?;
                 files.push(PartitionedFile::from(file).with_partition_values(values));
             }
@@ -174,13 +187,21 @@ impl FileTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let store_url = self.locations[0].0.object_store();
         let store = state.runtime_env().object_store(&store_url)?;
-        let files = self.files(state, &*store, filters).await?;
+        let mut files = self.files(state, &*store, filters).await?;
+        if let Some(filter) = &self.bad_files {
+            let skipped = filter.remove_bad(state.task_ctx(), &store_url, &mut files, |file| &file.object_meta).await?;
+            NoteScope::current().skip_files(&skipped);
+            files.retain(|file| file.object_meta.size > 0);
+        } else if self.format.is::<AvroFormat>() {
+            Box::pin(avro_ends::check_all(&*store, &store_url, &files)).await?;
+        }
         if files.is_empty() {
             return Ok(Arc::new(EmptyExec::new(project_schema(&self.schema(), projection)?)));
         }
         let keeps_all_rows = filters.iter().all(|filter| hive::is_partition_filter(self.partition_columns(), filter));
         let listed_count = files.len();
         let reader = StatisticsReader::new(state, &store, &*self.format, self.schema.file_schema())
+            .with_path_prefix(path_prefix(store_url.as_str()))
             .with_workers(WorkerFiles::of(state.config(), store_url.clone()));
         let files_max =
             if self.exact_files.is_some() { SINGLE_QUERY_STATISTICS_FILES_MAX } else { STATISTICS_FILES_MAX };

@@ -16,10 +16,13 @@ use glob::{MatchOptions, Pattern};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use starling_files::stores::{may_match_below, walk_folders};
+use starling_frame_common::SkippedDataFiles;
 use starling_lake::LakeFormat;
 
+use super::file_kind::without_compression;
 use super::lake::inside_lake_error;
 use super::many_files::WorkerFiles;
+use super::skipped_files::{OtherExtensions, check_skipped_files};
 use super::{FileKind, TableFormat};
 use crate::exec::mesh_exec::MeshSession;
 
@@ -49,9 +52,9 @@ impl FileListing {
 pub(super) enum FileNames {
     All,
     /// Names with the extension of the format and its compression.
-    Extension(TableFormat, FileCompressionType),
+    Extension(TableFormat, FileCompressionType, OtherExtensions),
     /// Also the names without an extension that Hive, Trino and Hadoop write: `000000_0`, `part-00000`.
-    ExtensionOrPart(TableFormat, FileCompressionType),
+    ExtensionOrPart(TableFormat, FileCompressionType, OtherExtensions),
 }
 
 impl FileNames {
@@ -61,10 +64,27 @@ impl FileNames {
             FileNames::ExtensionOrPart(..) if !name.contains('.') => {
                 name.starts_with("part-") || name.starts_with(|first: char| first.is_ascii_digit())
             }
-            FileNames::Extension(format, compression) | FileNames::ExtensionOrPart(format, compression) => {
+            FileNames::Extension(format, compression, _) | FileNames::ExtensionOrPart(format, compression, _) => {
                 FileKind::of(name).is_some_and(|kind| kind.format == format && kind.compression == compression)
             }
         }
+    }
+
+    /// Fails if the listing of `location` has skipped a file that seems to belong to the table.
+    pub(super) fn check_skipped(self, location: &str, listing: &FileListing) -> Result<(), SkippedDataFiles> {
+        let (FileNames::Extension(format, _, OtherExtensions::Refuse)
+        | FileNames::ExtensionOrPart(format, _, OtherExtensions::Refuse)) = self
+        else {
+            return Ok(());
+        };
+        if listing.skipped.is_empty() {
+            return Ok(());
+        }
+        let mut extensions = BTreeSet::from([format.name()]);
+        for name in listing.files.iter().filter_map(|file| file.location.filename()) {
+            extensions.extend(without_compression(name).0.rsplit_once('.').map(|(_, extension)| extension));
+        }
+        check_skipped_files(location, listing.skipped.iter().map(String::as_str), &Vec::from_iter(extensions))
     }
 }
 

@@ -4,6 +4,7 @@
 //! have the same format. Directories named `key=value` become partition columns. Creating a table lists the files, and
 //! reads only what schema inference needs. A folder with a Delta Lake or Iceberg log is read through that log.
 
+mod avro_ends;
 mod discovery;
 mod error;
 mod file_kind;
@@ -19,6 +20,7 @@ mod parquet_types;
 mod quoted_paths;
 mod schema_inference;
 mod schema_merge;
+mod skipped_files;
 mod statement;
 mod statistics;
 mod store_locations;
@@ -47,20 +49,21 @@ pub(crate) use self::listing::{is_hidden, list_location, relative_path};
 pub(crate) use self::many_files::FileRequest;
 use self::options::{FormatOptions, key_of};
 pub(crate) use self::quoted_paths::QuotedPaths;
+pub(crate) use self::skipped_files::check_skipped_files;
 pub(crate) use self::statement::{
     ExternalTableFactory, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
 };
 pub(crate) use self::store_locations::{ClientStorage, resolve_store_locations};
 pub(crate) use self::temporary::with_temporary_tables;
 pub(crate) use self::working_directory::WorkingDirectory;
-use super::csv::{CsvTable, OnBadRow};
+use super::bad_files;
+use super::csv::{CsvReadOptions, CsvTable, OnBadRow};
 use crate::session::Frames;
 use starling_frame_common::FrameError;
 pub use starling_frame_common::{TableError, TableFormat};
 
 /// Options for reading the files of a table.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs)]
 pub struct TableOptions {
     /// True if CSV files begin with the names of the columns.
     pub has_header: bool,
@@ -187,11 +190,13 @@ async fn open_table(
         let table = table.and_then(|table| table.into_provider(source.options.schema.as_ref(), None));
         return Ok(table.map_err(TableError::Read)?);
     }
+    let source = &mut source.clone();
+    let skips_bad_files = bad_files::take_option(&mut source.settings).map_err(TableError::Read)?;
     let resolved = ResolvedSource::find(state, source).await?;
     match resolved.format(state, source)? {
-        Some(format) => Ok(resolved.into_table(state, format, source).await?),
+        Some(format) => Ok(resolved.into_table(state, format, source, skips_bad_files).await?),
         None => {
-            let options = resolved.csv_options(state, source)?;
+            let options = CsvReadOptions { skips_bad_files, ..resolved.csv_options(state, source)? };
             Ok(CsvTable::open(cluster, resolved.csv_locations, options).await?)
         }
     }

@@ -40,14 +40,18 @@ fn common_options(format: TableFormat) -> &'static [&'static str] {
             "decimal",
             "thousands",
             "on_bad_row",
+            "on_bad_file",
             "union_by_name",
             "truncated_rows",
+            "allow_merged_rows",
             "schema_infer_max_rec",
             "compression",
         ],
-        TableFormat::Json => &["on_bad_row", "newline_delimited", "schema_infer_max_rec", "compression"],
-        TableFormat::Parquet => &["pruning", "pushdown_filters", "skip_metadata", "binary_as_string", "coerce_int96"],
-        TableFormat::Avro | TableFormat::Arrow => &[],
+        TableFormat::Json => &["on_bad_row", "on_bad_file", "newline_delimited", "schema_infer_max_rec", "compression"],
+        TableFormat::Parquet => {
+            &["pruning", "pushdown_filters", "skip_metadata", "binary_as_string", "coerce_int96", "on_bad_file"]
+        }
+        TableFormat::Avro | TableFormat::Arrow => &["on_bad_file"],
     }
 }
 
@@ -55,7 +59,7 @@ fn common_options(format: TableFormat) -> &'static [&'static str] {
 pub(super) fn unknown_option_error(name: &str, format: TableFormat) -> TableError {
     let name = name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
     let known_options = match common_options(format) {
-        [] => "there are none".to_owned(),
+        [name] => format!("there is only {name}"),
         names => format!("there are {}", names.join(", ")),
     };
     TableError::Option { name, format, known: known_options }
@@ -106,6 +110,6 @@ mod tests {
         let wrong = options.alter_with_string_hash_map(&set("format.has_header", "perhaps")).unwrap_err();
         assert!(matches!(explain_option_error(wrong, TableFormat::Csv), TableError::Read(_)));
         let message = super::unknown_option_error("format.delimiter", TableFormat::Avro).to_string();
-        assert_eq!(message, "avro files have no option delimiter: there are none");
+        assert_eq!(message, "avro files have no option delimiter: there is only on_bad_file");
     }
 }

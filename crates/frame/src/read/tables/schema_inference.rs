@@ -17,6 +17,7 @@ use super::listing::{FileListing, FileNames, relative_path};
 use super::locations::{as_directory, display_location};
 use super::many_files::WorkerFiles;
 use super::{TableError, TableFormat, parquet_types, schema_merge};
+use crate::read::bad_files::{self, BadFileFilter, FileContent};
 use crate::read::hive::{self, PartitionColumns, PartitionPath};
 
 /// The number of files that are inspected concurrently.
@@ -31,6 +32,8 @@ pub(super) struct TableFiles {
     pub(super) paths: Vec<PartitionPath>,
     /// For each file its path below its location.
     relative_paths: Vec<String>,
+    /// The format that the files must have, if those that cannot be decoded are left out.
+    pub(super) checked_content: Option<FileContent>,
 }
 
 impl TableFiles {
@@ -50,6 +53,7 @@ impl TableFiles {
             files: Vec::new(),
             paths: Vec::new(),
             relative_paths: Vec::new(),
+            checked_content: None,
         })
     }
 
@@ -89,10 +93,20 @@ impl TableFiles {
         declared_schema: Option<SchemaRef>,
         mut partitions: PartitionColumns,
     ) -> Result<FileTable, TableError> {
+        let mut files = self.files.clone();
+        let bad_files =
+            self.checked_content.clone().map(|content| BadFileFilter::new(content, format.compression_type()));
+        if let Some(filter) = bad_files.as_ref().filter(|_| declared_schema.is_none()) {
+            // Each scan reports the files that it leaves out.
+            let store = self.locations[0].0.object_store();
+            let skipped = filter.remove_bad(state.task_ctx(), &store, &mut files, |file| file).await?;
+            if let Some(first) = skipped.first().filter(|_| files.is_empty()) {
+                return Err(bad_files::all_bad_error(first).into());
+            }
+        }
         // An empty file has no columns, and would be an error in some formats. JSON gets all files, so that its warning
         // can name them if all are empty.
-        let mut files: Vec<_> =
-            self.files.iter().filter(|file| file.size > 0 || kind == TableFormat::Json).cloned().collect();
+        files.retain(|file| file.size > 0 || kind == TableFormat::Json);
         let has_several_files = files.len() > 1;
         let workers = self.locations.first().and_then(|(url, _)| WorkerFiles::of(state.config(), url.object_store()));
         if let Some(workers) = workers.filter(|_| declared_schema.is_none()) {
@@ -123,6 +137,7 @@ impl TableFiles {
             format,
             schema,
             has_canonical_paths,
+            bad_files,
             declaration: Declaration::default(),
         })
     }
@@ -172,7 +187,8 @@ impl TableFiles {
         format: &dyn FileFormat,
         file: &ObjectMeta,
     ) -> Result<SchemaRef> {
-        let schema = format.infer_schema(state, &self.store, std::slice::from_ref(file)).await?;
+        let schema = format.infer_schema(state, &self.store, std::slice::from_ref(file)).await;
+        let schema = schema.map_err(|error| bad_files::with_file_name(error, &self.display_path(file)))?;
         match kind {
             TableFormat::Parquet => parquet_types::with_month_intervals(state, &*self.store, file, schema).await,
             _ => Ok(schema),

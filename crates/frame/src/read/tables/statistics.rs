@@ -22,6 +22,7 @@ use object_store::{ObjectMeta, ObjectStore};
 
 use super::many_files::{CLIENT_FILES_MAX, WorkerFiles};
 use crate::plan::cardinality::column_index;
+use crate::read::bad_files::with_file_name;
 
 /// The number of files from which the statistics of a larger table are estimated.
 const SAMPLED_FILES: usize = 64;
@@ -35,6 +36,8 @@ pub(super) struct StatisticsReader<'a> {
     schema: &'a SchemaRef,
     fingerprint: Arc<SchemaFingerprint>,
     workers: Option<WorkerFiles>,
+    /// Turns a location in the store into a path or URL, for errors.
+    path_prefix: String,
 }
 
 impl<'a> StatisticsReader<'a> {
@@ -45,7 +48,11 @@ impl<'a> StatisticsReader<'a> {
         schema: &'a SchemaRef,
     ) -> StatisticsReader<'a> {
         let fingerprint = Arc::new(SchemaFingerprint::from_schema(schema));
-        StatisticsReader { state, store, format, schema, fingerprint, workers: None }
+        StatisticsReader { state, store, format, schema, fingerprint, workers: None, path_prefix: String::new() }
+    }
+
+    pub(super) fn with_path_prefix(self, path_prefix: String) -> StatisticsReader<'a> {
+        StatisticsReader { path_prefix, ..self }
     }
 
     /// Leaves the footers of many files to these workers.
@@ -125,7 +132,10 @@ impl<'a> StatisticsReader<'a> {
             None => {
                 let FileMeta { statistics, ordering, .. } = match inferred {
                     Some(inferred) => inferred,
-                    None => self.infer(meta).await?,
+                    None => {
+                        let named = |error| with_file_name(error, &format!("{}{}", self.path_prefix, meta.location));
+                        self.infer(meta).await.map_err(named)?
+                    }
                 };
                 let entry = CachedFileMetadata::new(
                     meta.clone(),

@@ -531,7 +531,7 @@ async fn json_in_utf_16_is_read() {
     let expected = [format!("100,5050,{town}")];
     for (name, text) in [("lines", lines), ("array", array)] {
         for (number, to_bytes) in [u16::to_le_bytes, u16::to_be_bytes].into_iter().enumerate() {
-            let bytes: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
+            let bytes: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(to_bytes).collect();
             let path = fixture.file(&format!("{name}-{number}.json"), bytes);
             let rows = fixture.query_rows(TableSource::new(&path), "SELECT count(*), sum(n), max(town) FROM t").await;
             assert_eq!(rows, expected, "{path}");

@@ -5,7 +5,9 @@
 //! - The minimum and maximum of floats follow the order of `ORDER BY`. In DataFusion's grouped versions a NaN discards
 //!   the earlier values, and a group of infinities gets the largest finite number.
 //! - A sliding sum or mean recovers when a NaN or an infinity has left its frame.
+//! - The sum and the mean of a column without values are NULL, although that column has no numeric type.
 
+mod blank_columns;
 mod duration_mean;
 mod grouped;
 mod integer_sum;
@@ -32,6 +34,7 @@ use datafusion::logical_expr::{
     Operator, ReversedUDAF, SetMonotonicity, Signature, StatisticsArgs, WindowFunctionDefinition, cast,
 };
 
+pub(super) use blank_columns::{cast_blank_arguments, is_string, summed_argument};
 use duration_mean::DurationMean;
 use grouped::{checked_sums, float_extremes};
 use integer_sum::{IntegerSum, exceeds_38_digits};
@@ -75,7 +78,7 @@ fn replace_builtin(function: &mut Arc<AggregateUDF>) -> bool {
     let inner = function.inner();
     let is_builtin = inner.is::<Sum>() || inner.is::<Avg>() || inner.is::<Min>() || inner.is::<Max>();
     if is_builtin {
-        *function = Arc::new(CorrectedAggregate { builtin: Arc::clone(function) }.into());
+        *function = Arc::new(CorrectedAggregate::new(Arc::clone(function)).into());
     }
     is_builtin
 }
@@ -84,9 +87,17 @@ fn replace_builtin(function: &mut Arc<AggregateUDF>) -> bool {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct CorrectedAggregate {
     builtin: Arc<AggregateUDF>,
+    /// The signature of `sum` and `avg`, which accept more types than DataFusion's.
+    wider_signature: Option<Signature>,
 }
 
 impl CorrectedAggregate {
+    fn new(builtin: Arc<AggregateUDF>) -> CorrectedAggregate {
+        let adds_values = builtin.inner().is::<Sum>() || builtin.inner().is::<Avg>();
+        let wider_signature = adds_values.then(|| blank_columns::with_strings(builtin.signature()));
+        CorrectedAggregate { builtin, wider_signature }
+    }
+
     fn is_sum(&self) -> bool {
         self.builtin.inner().is::<Sum>()
     }
@@ -179,7 +190,7 @@ impl AggregateUDFImpl for CorrectedAggregate {
     }
 
     fn signature(&self) -> &Signature {
-        self.builtin.inner().signature()
+        self.wider_signature.as_ref().unwrap_or_else(|| self.builtin.signature())
     }
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
@@ -187,7 +198,12 @@ impl AggregateUDFImpl for CorrectedAggregate {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.builtin.inner().return_type(types)
+        match types {
+            [argument] if self.wider_signature.is_some() && blank_columns::is_untyped(argument) => {
+                Ok(DataType::Float64)
+            }
+            _ => self.builtin.inner().return_type(types),
+        }
     }
 
     fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {

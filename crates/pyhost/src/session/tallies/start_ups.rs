@@ -6,11 +6,9 @@ use futures::future::join_all;
 use starling_client::Cluster;
 use starling_core::fixed::FixedMap;
 use starling_core::ids::{TaskId, WorkerId};
-use starling_core::protocol::V15;
 
 use crate::requests::Request;
 use crate::session::debugging::answers_of;
-use crate::session::questions::all_nodes_speak;
 use crate::start_up::StartUp;
 
 /// The counts wait no longer for a worker. It is asked again for the next ones.
@@ -24,11 +22,9 @@ pub(super) struct WorkerStartUps {
 
 /// The answers of those of these workers, given with their names, that answer in time.
 pub(super) async fn fetch(cluster: &Cluster, workers: Vec<(WorkerId, Option<String>)>) -> Vec<WorkerStartUps> {
-    let find_nodes = async {
-        let has_times = all_nodes_speak::<V15>(cluster).await;
-        if has_times { cluster.settled_workers().await.unwrap_or_default() } else { Vec::new() }
+    let Ok(Ok(nodes)) = tokio::time::timeout(ANSWER_TIMEOUT, cluster.settled_workers()).await else {
+        return Vec::new();
     };
-    let Ok(nodes) = tokio::time::timeout(ANSWER_TIMEOUT, find_nodes).await else { return Vec::new() };
     let (nodes, request) = (&nodes, &Request::StartUpTimes { job: cluster.job() });
     let answers = workers.into_iter().map(|(worker, name)| {
         tokio::time::timeout(ANSWER_TIMEOUT, async move {

@@ -3,7 +3,8 @@
 use super::super::env::{intermediate, spec, task};
 use super::harness::{Scenario, with_resources};
 use crate::ids::{ClientId, JobId, TaskId};
-use crate::scheduler::{Event, TaskState};
+use crate::protocol::Input;
+use crate::scheduler::TaskState;
 use crate::wire::FromClient;
 
 #[test]
@@ -63,13 +64,14 @@ fn inputs_needed_only_by_a_cancelled_task_are_released() {
 fn cancelling_a_job_leaves_other_jobs_alone() {
     let mut scenario = Scenario::new(&[1]);
     scenario.discarding_effects(|scenario| {
-        scenario.event(Event::ClientJoined { client: ClientId(1) });
+        scenario.input(Input::ClientJoined { client: ClientId(1) });
         scenario.submit(vec![spec(0, &[]), spec(1, &[]), spec(2, &[1])]);
         scenario.finish(1, 0, 1);
     });
     // Another client cannot cancel the job or its tasks.
-    scenario.event(Event::FromClient { client: ClientId(1), message: FromClient::CancelJob { job: JobId(0) } });
-    scenario.event(Event::FromClient { client: ClientId(1), message: FromClient::Cancel { tasks: vec![task(1)] } });
+    scenario.input(Input::FromClient { client: ClientId(1), message: FromClient::CancelJob { job: JobId(0) }.into() });
+    scenario
+        .input(Input::FromClient { client: ClientId(1), message: FromClient::Cancel { tasks: vec![task(1)] }.into() });
     scenario.expect(&[]);
     scenario.client(FromClient::CancelJob { job: JobId(0) });
     let lines = scenario.take();
@@ -97,13 +99,13 @@ fn task_sent_ahead_of_a_cancelled_one_is_recalled() {
 #[test]
 fn subtasks_of_a_cancelled_task_are_admitted_at_the_limit() {
     let mut scenario = Scenario::with(&[], |config| config.tasks_max = 2);
-    let from_nested_client = |message| Event::FromClient { client: ClientId(1), message };
+    let from_nested_client = |message: FromClient| Input::FromClient { client: ClientId(1), message: message.into() };
     let gpu = [("gpu", 1000)];
     scenario.discarding_effects(|scenario| {
         scenario.join(1, 2, &gpu);
-        scenario.event(Event::ClientJoined { client: ClientId(1) });
-        scenario.event(from_nested_client(FromClient::ForTasks));
-        scenario.event(from_nested_client(FromClient::OpenJob { name: "tasks on w1".into(), token: 0 }));
+        scenario.input(Input::ClientJoined { client: ClientId(1) });
+        scenario.input(from_nested_client(FromClient::ForTasks));
+        scenario.input(from_nested_client(FromClient::OpenJob { name: "tasks on w1".into(), token: 0 }));
         scenario.submit(vec![with_resources(spec(0, &[]), &gpu), with_resources(spec(1, &[]), &gpu)]);
         scenario.cancel(&[0]);
     });
@@ -111,7 +113,7 @@ fn subtasks_of_a_cancelled_task_are_admitted_at_the_limit() {
     assert_eq!(scenario.processing_on(1), Some((1, 1)));
     let mut nested = spec(0, &[]);
     nested.task = TaskId::new(JobId(1), 0);
-    scenario.event(from_nested_client(FromClient::Submit {
+    scenario.input(from_nested_client(FromClient::Submit {
         job: JobId(1),
         token: 1,
         kinds: vec![],

@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use super::super::env::{failure, replica, round_trip, task};
 use crate::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Time, WorkerId};
-use crate::scheduler::{Config, Effects, Event, Scheduler, TaskState};
+use crate::protocol::{ClientReply, Input, Outputs, WorkerOrder};
+use crate::scheduler::{Config, Scheduler, TaskState};
 use crate::spec::{Amount, Requirements, Resources, TaskSpec};
-use crate::wire::{FromClient, FromWorker, KindInfo, ToClient, ToWorker, WorkerInfo, WorkerStatus};
+use crate::wire::{FromClient, FromWorker, KindInfo, PROTOCOL_VERSION, ToClient, ToWorker, WorkerInfo, WorkerStatus};
 
 /// Collects messages as short lines: `w1 < compute 2#1`, `w1 < steal 2#1`, `c0 < failed 2`. Acceptances and the news of
 /// joined or lost workers are left out.
 pub(super) struct Scenario {
     pub(super) scheduler: Scheduler,
     pub(super) now: u64,
-    effects: Effects,
+    effects: Outputs,
 }
 
 /// Builds resources from names and thousandths.
@@ -49,19 +50,18 @@ impl Scenario {
         let mut config =
             Config { kinds: vec![kind(1, "work"), kind(2, "other")], allowed_failures: 2, ..Config::default() };
         change(&mut config);
-        let mut scenario = Scenario { scheduler: Scheduler::new(config), now: 0, effects: Effects::default() };
-        scenario.event(Event::ClientJoined { client: ClientId(0) });
+        let mut scenario = Scenario { scheduler: Scheduler::new(config), now: 0, effects: Outputs::default() };
+        scenario.input(Input::ClientJoined { client: ClientId(0) });
         scenario.client(FromClient::OpenJob { name: "job".into(), token: 0 });
         for (worker, nthreads) in (1..).zip(nthreads) {
             scenario.join(worker, *nthreads, &[]);
         }
-        scenario.effects = Effects::default();
+        scenario.effects = Outputs::default();
         scenario
     }
 
-    pub(super) fn event(&mut self, event: Event) {
-        let event = round_trip(&event);
-        self.scheduler.handle(Time(self.now), event, &mut self.effects);
+    pub(super) fn input(&mut self, input: Input) {
+        self.scheduler.apply(Time(self.now), round_trip(&input), &mut self.effects);
         self.scheduler.check_invariants();
     }
 
@@ -74,19 +74,19 @@ impl Scenario {
             resources: resources(amounts),
             ..WorkerInfo::default()
         };
-        self.event(Event::WorkerJoined { worker: WorkerId(worker), info });
+        self.input(Input::WorkerJoined { worker: WorkerId(worker), info, protocol: PROTOCOL_VERSION });
     }
 
     pub(super) fn lose(&mut self, worker: u32) {
-        self.event(Event::WorkerLost { worker: WorkerId(worker) });
+        self.input(Input::WorkerLost { worker: WorkerId(worker), blames_tasks: true });
     }
 
     pub(super) fn client(&mut self, message: FromClient) {
-        self.event(Event::FromClient { client: ClientId(0), message });
+        self.input(Input::FromClient { client: ClientId(0), message: message.into() });
     }
 
     pub(super) fn worker(&mut self, worker: u32, message: FromWorker) {
-        self.event(Event::FromWorker { worker: WorkerId(worker), message });
+        self.input(Input::FromWorker { worker: WorkerId(worker), message: message.into() });
     }
 
     pub(super) fn submit(&mut self, tasks: Vec<TaskSpec>) {
@@ -152,7 +152,7 @@ impl Scenario {
     /// Advances the clock.
     pub(super) fn advance_time(&mut self, micros: u64) {
         self.now += micros;
-        self.event(Event::Tick);
+        self.input(Input::Tick);
     }
 
     pub(super) fn state(&self, index: u32) -> TaskState {
@@ -192,7 +192,7 @@ impl Scenario {
     /// Runs a setup step and discards its effects, which another test asserts.
     pub(super) fn discarding_effects(&mut self, act: impl FnOnce(&mut Scenario)) {
         act(self);
-        self.effects = Effects::default();
+        self.effects = Outputs::default();
     }
 }
 
@@ -200,7 +200,8 @@ fn indices(tasks: impl IntoIterator<Item = TaskId>) -> String {
     tasks.into_iter().map(|task| task.index.to_string()).collect::<Vec<_>>().join(",")
 }
 
-fn to_worker(message: &ToWorker) -> Option<String> {
+fn to_worker(order: &WorkerOrder) -> Option<String> {
+    let WorkerOrder::Base(message) = order else { return Some(format!("{order:?}")) };
     Some(match message {
         ToWorker::Worker { .. } | ToWorker::WorkerGone { .. } => return None,
         ToWorker::Compute(assignment) => format!("compute {}#{}", assignment.task.index, assignment.attempt.0),
@@ -214,7 +215,8 @@ fn to_worker(message: &ToWorker) -> Option<String> {
     })
 }
 
-fn to_client(message: &ToClient) -> Option<String> {
+fn to_client(reply: &ClientReply) -> Option<String> {
+    let ClientReply::Base(message) = reply else { return Some(format!("{reply:?}")) };
     Some(match message {
         ToClient::Worker { .. }
         | ToClient::WorkerGone { .. }

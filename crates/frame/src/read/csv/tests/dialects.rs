@@ -29,7 +29,6 @@ async fn every_form_of_a_table_is_the_same_table() {
     let expected = read_with_datafusion(&fixture.write("plain.csv", PLAIN), DataFusionCsvOptions::new()).await;
     let with_semicolons = "id;name;sum\n1;\"Müller, A\n\";2,5\n2;Åse;\n";
     let utf_16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-    let latin_1 = |text: &str| text.chars().map(|character| character as u8).collect::<Vec<u8>>();
     let forms: Vec<(&str, Vec<u8>)> = vec![
         ("semicolons", with_semicolons.into()),
         ("tabs", "id\tname\tsum\n1\t\"Müller, A\n\"\t2.5\n2\tÅse\t\n".into()),
@@ -42,12 +41,11 @@ async fn every_form_of_a_table_is_the_same_table() {
         ("mark", format!("\u{feff}{PLAIN}").into()),
         ("utf-16le", utf_16(&format!("\u{feff}{PLAIN}"), u16::to_le_bytes)),
         ("utf-16be", utf_16(&format!("\u{feff}{with_semicolons}"), u16::to_be_bytes)),
-        ("windows-1252", latin_1(PLAIN)),
     ];
     for (case, bytes) in forms {
         let table = fixture.open(&fixture.write(&format!("{case}.csv"), bytes), finest_splits()).await;
         assert_same(&fixture.read(&table, 3).await.unwrap(), &expected, case);
-        assert_eq!(table.warnings().len(), usize::from(case == "windows-1252"), "{case}: {:?}", table.warnings());
+        assert!(table.warnings().is_empty(), "{case}: {:?}", table.warnings());
     }
 }
 
@@ -80,13 +78,15 @@ async fn a_large_file_with_semicolons_below_a_title_is_read_in_ranges() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_non_utf_8_character_is_found() {
+async fn a_late_non_utf_8_character_is_an_error_until_the_encoding_is_named() {
     let fixture = Fixture::new().await;
     let mut bytes = format!("id,text\n{}", "1,x\n".repeat(40_000)).into_bytes();
     bytes.extend(b"2,caf\xe9\n");
-    let table = fixture.open(&fixture.write("a.csv", bytes), finest_splits()).await;
+    let path = fixture.write("a.csv", bytes);
+    let error = fixture.read_error(&path, finest_splits(), 3).await;
+    assert!(error.contains(&format!("{path}, line 40002: the text is not UTF-8")), "{error}");
+    let table = fixture.open(&path, CsvReadOptions { encoding: Some("latin1".to_owned()), ..finest_splits() }).await;
     assert_eq!(texts(&fixture, &table).await.last().unwrap(), &["2", "café"]);
-    assert!(table.warnings()[0].contains("is read as Windows-1252"), "{:?}", table.warnings());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,13 +136,13 @@ async fn ambiguous_numbers_are_strings_until_an_option_resolves_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn null_markers_warn_and_become_null_when_configured() {
+async fn other_strings_for_missing_values_warn_and_become_null_when_configured() {
     let fixture = Fixture::new().await;
     let path = fixture.write("a.csv", "id,age\n1,34\n2,N/A\n3,-\n");
     let table = fixture.open(&path, finest_splits()).await;
     let expected = format!(
-        "column age is text, not numbers, because of \"N/A\" in {path}, line 3; if such strings mean NULL, say \
-         so: option nulls=N/A,-"
+        "column age is text, not numbers, because of \"-\" in {path}, line 4; if such strings mean NULL, say \
+         so: option nulls=-"
     );
     assert_eq!(table.warnings(), [expected]);
     let mut options = finest_splits();
@@ -161,7 +161,7 @@ async fn files_of_a_table_are_matched_by_name() {
     fixture.write("d/2.csv", "delay;id;platform\n1,5;2;5b\n");
     fixture.write("d/3.csv", "id,town,delay\n");
     fixture.write("d/4.csv", "");
-    let table = fixture.open(&fixture.path("d"), finest_splits()).await;
+    let table = fixture.open(&fixture.path("d"), CsvReadOptions { union_by_name: true, ..finest_splits() }).await;
     assert_eq!(names(&table), ["id", "town", "delay", "platform"]);
     assert_eq!(texts(&fixture, &table).await, [["1", "Delft", "3.0", ""], ["2", "", "1.5", "5b"]]);
 }

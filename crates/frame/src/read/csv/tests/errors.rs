@@ -72,12 +72,12 @@ async fn a_null_where_the_schema_has_none_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_without_a_common_column_are_an_error_that_names_them() {
+async fn files_with_different_columns_are_an_error_that_names_them() {
     let fixture = Fixture::new().await;
     let one = fixture.write("one.csv", "a,b\n1,2\n");
-    let other = fixture.write("other.csv", "c,d\n1,2\n");
+    let other = fixture.write("other.csv", "b,c,d\n1,2,3\n");
     let error = fixture.open_error(&[&one, &other], finest_splits()).await;
-    let expected = format!("{other} has other columns than {one}, it lacks a, b, it adds c, d");
+    let expected = format!("{other} has other columns than {one}, it lacks a, it adds c, d");
     assert!(error.contains(&expected), "{error}");
     let schema = Some(Arc::new(Schema::new(vec![Field::new("a", DataType::Int64, true)])));
     let error = fixture.open_error(&[&one], CsvReadOptions { schema, ..finest_splits() }).await;

@@ -59,11 +59,6 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(to_bytes).collect()
 }
 
-/// Encodes a string as Latin-1, which is a part of Windows-1252.
-fn latin_1(text: &str) -> Vec<u8> {
-    text.chars().map(|character| character as u8).collect()
-}
-
 fn fail(path: &str, error: &dyn std::error::Error) -> ! {
     panic!("{path}: {}", error_chain(error))
 }
@@ -127,10 +122,8 @@ async fn csv_gives_the_same_answer_in_every_form() {
         ("mark", format!("\u{feff}{commas}").into()),
         ("utf-16le", utf_16(&format!("\u{feff}{commas}"), u16::to_le_bytes)),
         ("utf-16be", utf_16(&format!("\u{feff}{semicolons}"), u16::to_be_bytes)),
-        ("utf-16 without a mark", utf_16(&commas, u16::to_le_bytes)),
         ("unicode text of excel", utf_16(&format!("\u{feff}{tabs}"), u16::to_le_bytes)),
-        ("windows-1252", latin_1(&commas)),
-        ("csv of excel", latin_1(&excel_csv)),
+        ("csv of excel", format!("\u{feff}{excel_csv}").into()),
     ];
     for (case, bytes) in forms {
         let path = fixture.write(&format!("{case}.csv"), bytes);
@@ -157,7 +150,6 @@ async fn tsv_gives_the_same_answer_in_every_form() {
         ("trailing separators", plain("\t", "\t\n").into()),
         ("mark", format!("\u{feff}{tabs}").into()),
         ("utf-16", utf_16(&format!("\u{feff}{tabs}"), u16::to_le_bytes)),
-        ("windows-1252", latin_1(&tabs)),
     ];
     for (case, bytes) in forms {
         let path = fixture.write(&format!("{case}.tsv"), bytes);

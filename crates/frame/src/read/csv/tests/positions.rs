@@ -39,6 +39,7 @@ fn read(
         offset,
         commas: &[],
         counts_lines: false,
+        rejects_merged_rows: false,
     };
     // The buffer is reused, since a fresh one for each of the many runs would take most of the time.
     thread_local!(static BUFFER: std::cell::Cell<Vec<u8>> = const { std::cell::Cell::new(Vec::new()) });

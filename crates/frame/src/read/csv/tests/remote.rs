@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::datasource::object_store::ObjectStoreUrl;
 use object_store::memory::InMemory;
 use object_store::path::Path as ObjectPath;
@@ -128,4 +129,13 @@ async fn compressed_objects_are_streamed_with_all_of_their_parts() {
             assert!(error.contains(&format!("{name} is not a complete {} file", compression.name())), "{error}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_that_begins_without_values_gets_its_type_from_later_records_of_an_object() {
+    let fixture = Fixture::new().await;
+    let store = store(&fixture, &[]).await;
+    put(&store, "a.csv", format!("id,x\n{}2,9\n3,100\n", "1,\n".repeat(1500))).await;
+    let table = fixture.open("mem://bucket/a.csv", finest_splits()).await;
+    assert_eq!(table.schema().field(1).data_type(), &DataType::Int64);
 }

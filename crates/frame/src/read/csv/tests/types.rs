@@ -5,12 +5,16 @@ use std::collections::HashMap;
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 
 use super::*;
+use crate::FrameExt;
+use crate::read::csv::options::{Compression, Format};
+use crate::read::csv::tasks;
+use starling_bag::csv_files::FileStamp;
 
 /// Small files of many kinds. Each must be read as DataFusion reads it, with the same types.
 const TEXTS: &[(&str, &str)] = &[
     ("integers", "a,b\n1,-2\n9223372036854775807,-9223372036854775808\n,7\n"),
     ("too large for integers", "a\n9223372036854775808\n1\n"),
-    ("floats", "a,b,c\n1.5,1,NaN\n-2e10,2.25,inf\n.5,,-inf\n5.,3e-7,1\n"),
+    ("floats", "a,b,c\n1.5,1,7\n-2e10,2.25,inf\n.5,,-inf\n5.,3e-7,1\n"),
     ("booleans", "a,b\ntrue,TRUE\nFalse,\n,false\n"),
     ("dates", "a,b\n2024-02-29,1969-12-31\n,0001-01-01\n"),
     (
@@ -175,4 +179,19 @@ async fn metadata_of_a_given_schema_is_kept() {
     let table = fixture.open(&path, CsvReadOptions { schema: Some(Arc::new(schema.clone())), ..finest_splits() }).await;
     assert_eq!(table.schema().as_ref(), &schema);
     assert_eq!(fixture.read(&table, 1).await.unwrap().schema().as_ref(), &schema);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_for_old_workers_has_types_that_need_no_null_markers() {
+    let fixture = Fixture::new().await;
+    let table = fixture.open(&fixture.write("a.csv", "a,b\n1,1\nNA,NaN\n"), finest_splits()).await;
+    assert!(table.schema().fields().iter().all(|field| *field.data_type() == DataType::Int64));
+
+    let listing = fixture.cluster.frames().files().look_up(&fixture.path("a.csv")).await.unwrap();
+    let file = &listing.files[0];
+    let stamp = FileStamp { path: file.path.clone(), len: file.size(), modified: file.modified(), or_older: false };
+    let task = tasks::sample_file::task(stamp, Format::of(&finest_splits()).unwrap(), Compression::None, 1000);
+    let sample = fixture.cluster.submit(task).result().await.unwrap();
+    let types: Vec<DataType> = sample.columns.iter().map(|(_, kind)| kind.data_type()).collect();
+    assert_eq!(types, [DataType::Utf8, DataType::Float64]);
 }

@@ -1,7 +1,7 @@
 //! Tests that no digit, row or field is lost without a warning.
 
 use datafusion::arrow::array::AsArray;
-use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::arrow::datatypes::{DataType, Field, Int64Type};
 
 use super::*;
 
@@ -72,17 +72,78 @@ async fn an_empty_line_of_one_column_is_null_however_the_file_is_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quotes_that_shift_fields_or_join_rows_give_a_warning() {
+async fn quotes_that_shift_fields_give_a_warning() {
     let fixture = Fixture::new().await;
     let records = [
         ("2,\"say \"hi, you\"\n", Some("line 2002: a stray quote")),
         ("2,to \"a,b\"\n", Some("line 2002: a stray quote")),
-        ("2,\"pipe,x\n3,nut,y\n4,5\",z\n", Some("line 2002: a quote joins lines")),
         ("2,\"say \"\"hi\"\",\nyou, there\",x\n", None),
     ];
     for (number, (record, expected)) in records.into_iter().enumerate() {
         let path = fixture.write(&format!("{number}.csv"), format!("a,b,c\n{}{record}", "1,\"x\",y\n".repeat(2000)));
         let warnings = fixture.open(&path, CsvReadOptions::default()).await.warnings().concat();
         assert!(expected.map_or(warnings.is_empty(), |part| warnings.contains(part)), "{record:?}: {warnings}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn merged_rows_are_an_error_also_beyond_the_sample() {
+    let fixture = Fixture::new().await;
+    let fields = ["a", "b", "c"].map(|name| Field::new(name, DataType::Utf8, true));
+    // With a schema only the first records are sampled.
+    let options = || CsvReadOptions { schema: Some(Arc::new(Schema::new(fields.to_vec()))), ..finest_splits() };
+    let rows = format!("{}2,\"pipe,x\n3,nut,y\n4,5\",z\n", "1,x,y\n".repeat(2000));
+    for line_end in ["\n", "\r\n"] {
+        let path = fixture.write(&format!("{}.csv", line_end.len()), format!("a,b,c\n{rows}").replace('\n', line_end));
+        for partitions in [1, 7] {
+            let error = fixture.read_error(&path, options(), partitions).await;
+            assert!(error.contains(&format!("{path}, line 2002: a quote joins lines")), "{error}");
+        }
+        let table = fixture.open(&path, CsvReadOptions { allow_merged_rows: true, ..options() }).await;
+        assert_eq!(fixture.read(&table, 7).await.unwrap().num_rows(), 2001);
+    }
+    // In a file with other newlines in its values, one that looks like rows is a coincidence.
+    let table = fixture.open(&fixture.write("prose.csv", format!("a,b,c\n0,\"Dear\nAnn\",y\n{rows}")), options()).await;
+    assert_eq!(fixture.read(&table, 7).await.unwrap().num_rows(), 2002);
+    // Only the sample decides that, so the result does not depend on how the file is cut.
+    let path = fixture.write("late.csv", format!("a,b,c\n{}0,\"Dear\nAnn\",y\n{rows}", "1,x,y\n".repeat(1500)));
+    for partitions in [1, 7] {
+        let error = fixture.read_error(&path, options(), partitions).await;
+        assert!(error.contains("line 3504: a quote joins lines"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn digits_that_an_inferred_type_would_lose_are_an_error_beyond_the_sample() {
+    let fixture = Fixture::new().await;
+    let pairs = [("80331", "01067"), ("7", "-007"), ("2.5", "01067"), ("2.5", "010.20"), ("2.5", "9007199254740993")];
+    for (usual, last) in pairs {
+        // The sample ends at a record that is not UTF-8.
+        let rows = format!("a,b\n{}{usual},", format!("{usual},x\n").repeat(1500));
+        let bytes = [rows.as_bytes(), b"\xe9\n", format!("{last},x\n").as_bytes()].concat();
+        let path = fixture.write(&format!("{usual}-{last}.csv"), bytes);
+        let read_numbers = async |options| {
+            let (table, context) = (fixture.open(&path, options).await, context(1));
+            let plan = table.scan(&context.state(), Some(&vec![0]), &[], None).await.unwrap();
+            let decoded = CsvScanExec::decode(&scan_of(&plan).encode().unwrap(), &context.task_ctx()).unwrap();
+            super::rows(&context, decoded).await
+        };
+        let error = read_numbers(finest_splits()).await.unwrap_err();
+        assert!(error.contains(&format!("line 1503: \"{last}\" in column a")), "{error}");
+        assert!(error.contains("would not keep all its digits"), "{error}");
+        let types = vec![("a".to_owned(), DataType::Float64)];
+        assert_eq!(read_numbers(CsvReadOptions { types, ..finest_splits() }).await.unwrap().num_rows(), 1502);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_that_begins_without_values_gets_its_type_from_the_middle_of_a_large_file() {
+    let fixture = Fixture::new().await;
+    let text = "x".repeat(990);
+    let rows = format!("NA,,{text}\n").repeat(9_000) + &format!("7,8,{text}\n").repeat(9_000);
+    let table = fixture.open(&fixture.write("a.csv", format!("a,b,text\n{rows}")), finest_splits()).await;
+    let rows = fixture.read(&table, 2).await.unwrap();
+    for column in &rows.columns()[..2] {
+        assert_eq!((column.data_type(), column.null_count()), (&DataType::Int64, 9_000));
     }
 }

@@ -6,6 +6,7 @@ use datafusion::catalog::Session;
 use datafusion::common::TableReference;
 use datafusion::datasource::file_format::FileFormat;
 
+use crate::notes;
 use crate::read::tables::TableFormat;
 use crate::read::tables::schema_inference::TableFiles;
 
@@ -25,7 +26,7 @@ pub(super) struct DeclaredColumnMismatch {
     found: String,
 }
 
-/// Compares the declared columns with those of existing files. A column that no file has is NULL, which is logged.
+/// Compares the declared columns with those of existing files. A column that no file has is NULL, with a warning.
 pub(super) async fn check_declared_columns(
     state: &dyn Session,
     table: &TableReference,
@@ -51,11 +52,11 @@ pub(super) async fn check_declared_columns(
     for field in declared {
         if schemas.iter().all(|(_, schema)| schema.fields().find(field.name()).is_none()) {
             let names: Vec<&str> = first.fields().iter().map(|field| field.name().as_str()).collect();
-            tracing::warn!(
+            notes::warn(format!(
                 "{table} has a column {}, which is NULL since the files lack it: {path} has {}; names with capitals need double quotes",
                 field.name(),
                 names.join(", ")
-            );
+            ));
         }
     }
     Ok(())

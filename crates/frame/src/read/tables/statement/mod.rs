@@ -24,8 +24,11 @@ use super::listing::{FileListing, FileNames, list_location};
 use super::locations::url_of;
 use super::options::{explain_option_error, resolve_alias};
 use super::schema_inference::TableFiles;
+use super::skipped_files::{OtherExtensions, without_ignore_option};
 use super::{TableError, TableFormat};
 use crate::async_methods::forward;
+use crate::notes;
+use crate::read::bad_files::{self, FileContent};
 use crate::read::hive::PartitionColumns;
 
 /// The factory for `CREATE EXTERNAL TABLE`. It delegates CSV and unbounded tables to `fallback`.
@@ -65,8 +68,10 @@ impl ExternalTableFactory {
         let session = state.as_any().downcast_ref::<SessionState>();
         match session.and_then(|session| session.get_file_format_factory(kind.name())) {
             Some(factory) if kind != TableFormat::Csv && !is_unbounded(&command) => {
-                create_file_table(state, &command, kind, factory.create(state, &command.options).map_err(explain)?)
-                    .await
+                let skips_bad_files = bad_files::take_option(&mut command.options)?;
+                let format = factory.create(state, &without_ignore_option(&command.options)).map_err(explain)?;
+                let checked_content = FileContent::of(kind).filter(|_| skips_bad_files);
+                create_file_table(state, &command, kind, format, checked_content).await
             }
             _ => self.fallback.create(state, &command).await.map_err(explain),
         }
@@ -124,16 +129,19 @@ pub(crate) fn string_columns(names: Vec<String>) -> PartitionColumns {
     names.into_iter().map(|name| (name, wrap_partition_type_in_dict(DataType::Utf8))).collect()
 }
 
-/// Makes the table of a statement. With declared columns it need not have files yet.
+/// Makes the table of a statement. With declared columns it need not have files yet. With `checked_content`, it
+/// leaves out the files that cannot be decoded as that.
 pub(crate) async fn create_file_table(
     state: &dyn Session,
     command: &CreateExternalTable,
     kind: TableFormat,
     format: Arc<dyn FileFormat>,
+    checked_content: Option<FileContent>,
 ) -> Result<Arc<dyn TableProvider>> {
     let (file_schema, partitions) = declared_columns(command)?;
     let compression = format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
-    let files = find_files(state, command, kind, compression).await.map_err(into_query_error)?;
+    let mut files = find_files(state, command, kind, compression).await.map_err(into_query_error)?;
+    files.checked_content = checked_content;
     let keys = || files.partition_keys().map_err(into_query_error);
     let partitions = match partitions {
         Some(partitions) => partitions,
@@ -173,7 +181,7 @@ async fn find_files(
     let urls = command.locations.iter().map(|location| url_of(location)).collect::<Result<Vec<_>, _>>()?;
     let mut files = TableFiles::new(state, urls.iter())?;
     for (location, url) in command.locations.iter().zip(urls) {
-        let mut names = FileNames::ExtensionOrPart(kind, compression);
+        let mut names = FileNames::ExtensionOrPart(kind, compression, OtherExtensions::of(&command.options)?);
         if is_declared || url.get_glob().is_some() {
             names = FileNames::All;
         }
@@ -187,11 +195,10 @@ async fn find_files(
             names = FileNames::All;
             listing = list_location(state.config(), &*files.store, &url, None, &|_| true).await?;
         }
+        names.check_skipped(location, &listing)?;
         if !listing.skipped.is_empty() {
-            tracing::warn!(
-                "{location} has files with other extensions, which are skipped: {}",
-                abbreviate_names(&listing.skipped)
-            );
+            let files = abbreviate_names(&listing.skipped);
+            notes::warn(format!("{location} has files with other extensions, which are skipped: {files}"));
         }
         let is_file = listing.is_file || listing.files.is_empty() && !url.is_collection();
         if is_file && !command.table_partition_cols.is_empty() {
