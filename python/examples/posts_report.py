@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import dask.array as da
-from posts_csv import PostsError, generate_posts, read_posts
+from posts_csv import PostsError, generate_posts, locating_errors, read_posts
 
 from starling import Client, progress
 
@@ -25,10 +25,19 @@ def build_report(posts: Any) -> dict[str, Any]:
     tags = questions.Tags.dropna().to_bag().map(lambda text: re.findall(r"[^<>|]+", text)).flatten()
     return {
         "types": posts.groupby("PostTypeId").Score.agg(["size", "sum"]),
-        "months": questions.Month.fillna("no ISO date").value_counts(),
+        "months": questions.Month.fillna("no date").value_counts(),
         "scores": da.histogram(scores, bins=[-float("inf"), 0, 1, 5, 20, float("inf")])[0],
         "tags": tags.frequencies().topk(10, key=lambda pair: (pair[1], pair[0])),
     }
+
+
+def compute_report(client: Client, path: Path) -> dict[str, Any]:
+    """Computes all parts together, with a progress bar."""
+    with locating_errors(path):
+        lazy = build_report(read_posts(path))
+        persisted = client.persist(list(lazy.values()))
+        progress(persisted)
+        return dict(zip(lazy, client.gather(client.compute(persisted)), strict=True))
 
 
 def print_table(title: str, rows: Iterable[tuple[object, ...]]) -> None:
@@ -61,13 +70,10 @@ def main() -> None:
     if options.generate and not options.file.exists():
         print(f"Generating posts in {options.file}", flush=True)
         generate_posts(options.file, count=200_000)
-    lazy = build_report(read_posts(options.file))
 
     with Client(n_workers=3, threads_per_worker=1) as client:
         print(f"A cluster of {len(client.nthreads())} workers has its dashboard at {client.dashboard_link}", flush=True)
-        persisted = client.persist(list(lazy.values()))
-        progress(persisted)
-        print_report(dict(zip(lazy, client.gather(client.compute(persisted)), strict=True)))
+        print_report(compute_report(client, options.file))
         if sys.stdin.isatty() and sys.stdout.isatty():
             with contextlib.suppress(EOFError, KeyboardInterrupt):
                 input("\nThe dashboard is still open. Press Enter to stop the cluster. ")

@@ -4,28 +4,34 @@
 >>> with Client(n_workers=2) as client:
 ...     client.submit(sum, client.map(lambda x: x * x, range(100))).result()
 328350
+
+The public API is what this package exports, and the modules `starling.batch`, `starling.spec` and `starling.joblib`.
+All other submodules are private, even if their names have no underscore: they keep those names because pickles refer
+to them.
 """
 
 import importlib
 from typing import TYPE_CHECKING
 
-from starling import _distributed, _pickle_names
+from starling import _distributed
 from starling._computations.records import Computation, ErrorSummary, FunctionTime
 from starling._core.task_context import get_worker
 from starling._diagnostics.task_stream import get_task_stream
 from starling._distributed import as_distributed
 from starling._notebook import performance_report, progress
 from starling._protocol.read_only import read_only
+from starling._stored import pickle_names as _pickle_names
 from starling._worker.output import print as print
 from starling._worker.output import warn
 from starling._worker.task_api import fire_and_forget, get_devices, rejoin, secede, worker_client
 from starling._worker.worker_info import Worker
-from starling.actor import Actor, ActorFuture, ActorRestartedWarning, BaseActorFuture
+from starling.actor import Actor, ActorFuture, BaseActorFuture
 from starling.asynchronous import AsyncClient
 from starling.client import Client, default_client, get_client
 from starling.cluster import Adaptive, Cluster
 from starling.datasets import Datasets
 from starling.errors import (
+    ActorRestarted,
     ClusterLost,
     FutureCancelledError,
     KilledWorker,
@@ -33,6 +39,7 @@ from starling.errors import (
     NativeWarning,
     OptimizationWarning,
     ProcessEnded,
+    QueryWarning,
     Reschedule,
     ResumeError,
     StallWarning,
@@ -58,12 +65,12 @@ from starling.plugins import (
     UploadFile,
     WorkerPlugin,
 )
-from starling.query import Query, Table
+from starling.query import Query, Skipped, SkippedFile, SkippedRow, Table
 from starling.scheduler import Scheduler
 from starling.scheduler_plugin import SchedulerPlugin
 from starling.shared import Event, Queue, Variable
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _pickle_names.install()
 
@@ -99,7 +106,7 @@ else:
 __all__ = [
     "Actor",
     "ActorFuture",
-    "ActorRestartedWarning",
+    "ActorRestarted",
     "Adaptive",
     "AsyncClient",
     "BaseActorFuture",
@@ -135,6 +142,7 @@ __all__ = [
     "PipInstall",
     "ProcessEnded",
     "Query",
+    "QueryWarning",
     "Queue",
     "Reschedule",
     "ResumeError",
@@ -144,6 +152,9 @@ __all__ = [
     "Scheduler",
     "SchedulerPlugin",
     "Semaphore",
+    "Skipped",
+    "SkippedFile",
+    "SkippedRow",
     "SpecCluster",
     "StallWarning",
     "StarlingError",

@@ -8,7 +8,6 @@ from collections.abc import Hashable, Iterator
 from typing import Final
 
 OBSERVED_BY_JOURNAL: Final = "a journal observes each task"
-OLDER_NODE: Final = "a node runs an earlier release"
 
 
 class DeclineCount:

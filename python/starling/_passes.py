@@ -32,6 +32,15 @@ from starling._shuffle.inlining import inline_reads
 from starling._shuffle.p2p import check_disk_shuffles
 
 
+def _align_csv_blocks(lowered: Lowered) -> Lowered:
+    """Precedes the lowering passes. It has no switch, since results depend on it."""
+    if sys.modules.get("dask.dataframe") is None:
+        return lowered
+    from starling._frames.csv_blocks import align_blocks
+
+    return align_blocks(lowered)
+
+
 def feed_reads(lowered: Lowered) -> Graph:
     return frame_hooks.feed_reads(lowered)
 
@@ -142,7 +151,11 @@ def read_settings(has_journal: bool = False) -> PassSettings:
 
 def lower(dsk: Any, keys: Any, settings: PassSettings, has_retries: bool = False) -> Lowered:
     """`graphs.lower`, followed by the lowering passes."""
-    return run_lowering(lambda laziness: graphs.lower(dsk, keys, has_retries, laziness), LOWERING_PASSES, settings)
+
+    def lower_graph(laziness: Laziness) -> Lowered:
+        return _align_csv_blocks(graphs.lower(dsk, keys, has_retries, laziness))
+
+    return run_lowering(lower_graph, LOWERING_PASSES, settings)
 
 
 def lower_collections(
@@ -153,7 +166,7 @@ def lower_collections(
     def lower_all(laziness: Laziness) -> Lowered:
         nonlocal collections
         lowered, collections = graphs.lower_collections(collections, optimize_graph, finalize, has_retries, laziness)
-        return lowered
+        return _align_csv_blocks(lowered)
 
     lowered = run_lowering(lower_all, LOWERING_PASSES, settings)
     return lowered, collections

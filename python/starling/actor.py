@@ -9,7 +9,6 @@ import json
 import sys
 import threading
 import uuid
-import warnings
 import weakref
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
@@ -19,7 +18,7 @@ from starling._core import open_clients, plain_results, task_context, thread_con
 from starling._core.callbacks import wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline
-from starling._core.task import PENDING, Task
+from starling._core.task import ERROR, PENDING, Task
 from starling._protocol import call_format, serialization, wire
 from starling.future import Future
 
@@ -33,10 +32,12 @@ _CALLS_MAX: Final = 4096
 _LABEL_MAX: Final = 48
 _KEEPS_SLOT_SECONDS: Final = 1.0
 """How long a task keeps its slot while waiting for an actor, which may need that slot itself."""
+CHECKED_INCARNATION: Final = "checked-"
+"""Begins the incarnation of an actor that refuses calls for another one. Actors of release 0.5 do not."""
 
 
-class ActorRestartedWarning(RuntimeWarning):
-    """An actor was restarted after its process or worker died. Its previous state is lost."""
+class WrongIncarnation(errors.StarlingError):
+    """An actor's answer to a call for an earlier incarnation. The arguments are its name, incarnation and address."""
 
 
 class ActorInfo(NamedTuple):
@@ -56,7 +57,7 @@ class ActorInfo(NamedTuple):
 class _Ownership(NamedTuple):
     client: ClientBase
     inputs: list[call_format.Input]
-    """The constructor's inputs. A restart needs them again, and they may include other actors that this one uses."""
+    """The constructor's inputs, which may include other actors that this one uses."""
     attributes: list[str]
     """The public attributes of the actor's class."""
 
@@ -64,6 +65,8 @@ class _Ownership(NamedTuple):
 _tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
 """The tasks of the actors that this process has submitted, by the actors' names."""
 _owners: weakref.WeakKeyDictionary[Task, _Ownership] = weakref.WeakKeyDictionary()
+_lost: weakref.WeakSet[Task] = weakref.WeakSet()
+"""The tasks whose actors have failed a call by ending. Their keys are free for new actors."""
 _windows: weakref.WeakValueDictionary[str, threading.Semaphore] = weakref.WeakValueDictionary()
 _outstanding_calls: dict[Task, Actor] = {}
 """The outstanding calls. Each keeps its actor alive."""
@@ -91,14 +94,15 @@ class Actor:
     7
     """
 
-    __slots__ = ("__weakref__", "_client", "_future", "_info", "_window")
+    __slots__ = ("__weakref__", "_client", "_failed_call", "_future", "_info", "_window")
 
     def __init__(self, info: ActorInfo, source: object = None) -> None:
         if info.python != sys.version_info[:2]:
             version = ".".join(map(str, info.python))
             raise errors.VersionMismatch(f"the actor {info.name} runs Python {version}: use it with that version")
-        # In a task, `source` is the actor's current handle. From a queue, variable or dataset, it is a future.
-        self._info: ActorInfo = source._info if isinstance(source, Actor) else info
+        self._info: ActorInfo = info
+        self._failed_call: Task | None = None
+        # From a queue, variable or dataset, `source` is a future. In a task, it is the result of that future.
         self._future = source if isinstance(source, Future) else None
         if task := _tasks.get(info.name):
             self._future = Future(task, _owners[task].client)
@@ -127,7 +131,7 @@ class Actor:
             raise AttributeError(f"a handle does not read the private attribute {name!r}: return it from a method")
         if (key := hosted_key(self._info.name)) in hosted:
             return getattr(hosted[key], name)
-        value = self._send([name.encode()])
+        value = self._send(name, [])
         return value if self.client.asynchronous else value.result()
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
@@ -137,30 +141,60 @@ class Actor:
         if (key := hosted_key(self._info.name)) not in hosted:
             task = None if self._future is None else self._future._task
             pieces = self.client._session.code.embed_in_arguments(serialization.dumps((args, kwargs)), task)
-            return self._send([name.encode(), *pieces])
+            return self._send(name, pieces)
         # The actor would wait for itself.
         result = getattr(hosted[key], name)(*args, **kwargs)
         return result if inspect.iscoroutine(result) else EagerActorFuture(result)
 
-    def _send(self, pieces: list[wire.Buffer]) -> ActorFuture[Any]:
+    def _send(self, name: str, arguments: list[wire.Buffer]) -> ActorFuture[Any]:
         if self._future is not None and self._future._task.failure is not None:
             cause = self._future._task.failure.exception()
             raise RuntimeError(f"the actor {self.key} is gone: submit it again") from cause
-        session = self.client._session
+        failed_call, self._failed_call = self._failed_call, None
+        # The program may never look at the futures of its calls.
+        if failed_call is not None and (restart := self._restart_in(failed_call)) is not None:
+            self._note_incarnation(*restart, self._info.incarnation)
+        session, incarnation = self.client._session, self._info.incarnation
+        head = f"{name}\0{incarnation}" if incarnation.startswith(CHECKED_INCARNATION) else name
         self._window.acquire()
         try:
-            task = session.invoke(self._info.name, self._info.kept_as, pieces)
+            task = session.invoke(self._info.name, self._info.kept_as, [head.encode(), *arguments])
         except BaseException:
             self._window.release()
             raise
         _outstanding_calls[task] = self
-        task.when_done(lambda: _outstanding_calls.pop(task)._window.release())
-        return ActorFuture(task, self)
+        task.when_done(lambda: _outstanding_calls.pop(task)._note_completion(task))
+        return ActorFuture(task, self, incarnation)
 
-    def _note_incarnation(self, incarnation: str, address: str) -> None:
-        if incarnation != self._info.incarnation:
+    def _note_completion(self, call: Task) -> None:
+        if call.failure is not None:
+            self._failed_call = call
+            self._note_if_lost(call)
+        self._window.release()
+
+    def _note_if_lost(self, call: Task) -> None:
+        has_ended = call.failure is not None and call.failure.reason in (errors.PROCESS_ENDED, errors.WORKERS_LOST)
+        if has_ended and (task := _tasks.get(self._info.name)) is not None:
+            _lost.add(task)
+
+    def _restart_in(self, call: Task) -> tuple[str, str] | None:
+        """The incarnation and the address of the restarted actor, if that has refused the call."""
+        if call.failure is None or call.failure.reason != errors.RAISED:
+            return None
+        error = plain_results.exception(call.failure)
+        return error.args[1:] if isinstance(error, WrongIncarnation) and error.args[0] == self._info.name else None
+
+    def _note_incarnation(self, incarnation: str, address: str, expected: str) -> None:
+        """Raises an error if a call was meant for another incarnation than the one that has answered it."""
+        if incarnation == expected:
+            return
+        if self._info.kept_as is None:
+            raise errors.KilledWorker(f"the actor {self.key} has ended, and its state is lost: submit it again")
+        if self._info.incarnation == expected:
             self._info = self._info._replace(incarnation=incarnation, address=address)
-            warnings.warn(f"the actor {self.key} was restarted, and has lost its state", ActorRestartedWarning, 4)
+        raise errors.ActorRestarted(
+            f"the actor {self.key} has restarted, and its state is lost: further calls go to the new instance"
+        )
 
     def __reduce__(self) -> tuple[Any, ...]:
         # As an input, the future keeps the actor alive for a task.
@@ -200,7 +234,9 @@ class BaseActorFuture(Generic[_T]):
         Exception
             Whatever the method raised.
         KilledWorker
-            The actor died before responding. The call may have run, and is not retried.
+            The actor has died. If that happened during the call, the call may have run. It is not retried.
+        ActorRestarted
+            A named actor has restarted since the handle's last call. This call has not run.
         TimeoutError
             There was no response within `timeout`. The call keeps running.
         """
@@ -244,8 +280,9 @@ class ActorFuture(BaseActorFuture[_T]):
     [1, 2]
     """
 
-    def __init__(self, task: Task, actor: Actor) -> None:
+    def __init__(self, task: Task, actor: Actor, incarnation: str | None = None) -> None:
         self._task, self._actor = task, actor
+        self._incarnation = actor._info.incarnation if incarnation is None else incarnation
         self.key, self.client = task.key, actor.client
 
     @property
@@ -254,7 +291,17 @@ class ActorFuture(BaseActorFuture[_T]):
         return self._task.status
 
     def _exception(self) -> BaseException | None:
+        try:
+            self._raise_if_refused()
+        except errors.KilledWorker as error:
+            return error
         return self._task.failure.exception() if self._task.failure else None
+
+    def _raise_if_refused(self) -> None:
+        # The call's own callback may not have run yet.
+        self._actor._note_if_lost(self._task)
+        if (restart := self._actor._restart_in(self._task)) is not None:
+            self._actor._note_incarnation(*restart, self._incarnation)
 
     def result(self, timeout: float | str | None = None) -> _T:
         time_left = deadline(timeout)
@@ -273,13 +320,16 @@ class ActorFuture(BaseActorFuture[_T]):
 
     def _confirm(self) -> None:
         """Waits for a call whose result is unused, with restricted unpickling so that the response cannot run code."""
+        self._task.wait()
+        self._raise_if_refused()
         incarnation, address, _ = plain_results.load(self._task)
-        self._actor._note_incarnation(incarnation, address)
+        self._actor._note_incarnation(incarnation, address, self._incarnation)
 
     def _load(self) -> _T:
         result: _T
+        self._raise_if_refused()
         incarnation, address, result = self._task.fetch().load(self._task._session)
-        self._actor._note_incarnation(incarnation, address)
+        self._actor._note_incarnation(incarnation, address, self._incarnation)
         if isinstance(result, Actor):
             result._client = result._client or self._actor._client
         return result
@@ -298,7 +348,7 @@ def submit_actor(
     """Submits the task that starts an actor. Without a `name`, the handles in this process keep the task alive."""
     session, is_owned = client._session, name is None
     key = client._key_scope.resolve(key)
-    if key is not None and (known := session.find(key)):
+    if key is not None and (known := session.find(key)) and known.status != ERROR and known not in _lost:
         return Future(known, client)
     name = name or f"{str(key or call_format.name_of(make))[:_LABEL_MAX]}-{uuid.uuid4().hex}"
     try:

@@ -8,6 +8,7 @@ from typing import Any
 
 from starling._core import event_loop
 from starling._core.assignable import assignable_property
+from starling._dask_compat.private_members import running_asyncio_loop
 from starling.client import Client
 
 
@@ -42,6 +43,10 @@ class AsyncClient(Client):
         """The event loop in which this client was awaited."""
         return self._loop or event_loop.running_loop()
 
+    def _is_beside_loop(self) -> bool:
+        # If the loop is stopped, the caller is about to run it, as in `loop.run_until_complete(future.result())`.
+        return running_asyncio_loop() is None and self._loop is not None and self._loop.asyncio_loop.is_running()
+
     @property
     def status(self) -> str:
         """`newly-created` until the client is awaited, and then `running` or `closed`."""
@@ -60,7 +65,17 @@ class AsyncClient(Client):
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await event_loop.in_thread(self.close)
+        import asyncio
+
+        # `close` waits for the statements in another thread, which neither Ctrl-C nor a cancellation reaches.
+        interrupts = (asyncio.CancelledError, KeyboardInterrupt)
+        if any(isinstance(part, interrupts) for part in error):
+            self._statements.cancel_all()
+        try:
+            await event_loop.in_thread(self.close)
+        except interrupts:
+            self._statements.cancel_all()
+            raise
 
     def __enter__(self) -> Client:
         raise TypeError("this client is asynchronous: write `async with`")

@@ -49,16 +49,11 @@ from starling._server import running_nodes
 from starling._settings.config import user_settings
 from starling._shuffle import hooks as shuffle_hooks
 from starling._sql.parameters import Parameters
+from starling._sql.unseen_statements import UnseenStatements
 from starling.cluster import Cluster
-from starling.datasets import Datasets as Datasets
 from starling.errors import ClusterLost, StarlingError
-from starling.errors import KilledWorker as KilledWorker
-from starling.errors import VersionMismatch as VersionMismatch
 from starling.executor import ClientExecutor
-from starling.future import Future as Future
-from starling.future import futures_of as futures_of
 from starling.local_cluster import _IGNORED_OPTIONS
-from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
 from starling.query import Files, Frame, Query, Table
 
@@ -308,6 +303,7 @@ class Client(
     def _start(self, set_as_default: bool) -> None:
         self.id = f"Client-{uuid.uuid4()}"
         self._subscriptions = Subscriptions(self._session)
+        self._statements = UnseenStatements()
         open_clients.add(self, set_as_default)
 
     @classmethod
@@ -351,6 +347,10 @@ class Client(
     ) -> Query:
         """Starts a SQL query over files and data frames, and returns a :class:`Query` from which to get the result.
 
+        A statement that writes, such as `COPY`, `INSERT` or `CREATE`, runs to completion. This call waits for it, and
+        Ctrl-C cancels it. An asynchronous client returns immediately instead: await the query, or else :meth:`close`
+        waits for it and raises its error.
+
         Parameters
         ----------
         query
@@ -370,8 +370,9 @@ class Client(
         Raises
         ------
         TypeError, ValueError
-            A parameter or column has no SQL type, or a table has no paths. Query errors are raised when the result is
-            fetched.
+            A parameter or column has no SQL type, or a table has no paths.
+        StarlingError
+            A statement that writes has failed. The errors of other queries are raised when the result is fetched.
 
         Examples
         --------
@@ -440,12 +441,16 @@ class Client(
 
     @awaitable
     def close(self, timeout: float | str | None = None) -> None:
-        """Disconnects, and shuts down the cluster if this client started it.
+        """Disconnects, and shuts down the cluster if this client started it. Running calls finish.
+
+        First it waits for the statements that write and were not awaited. It raises their first error after closing.
+        `timeout` does not limit that wait. Ctrl-C cancels them, and so does a cancellation within `async with`.
 
         Parameters
         ----------
         timeout
-            Accepted for compatibility with Dask, and ignored.
+            How long a cluster that shuts down waits for running calls before it kills them, in seconds or as a string
+            like `"10s"`. The default is Dask's setting `starling.close-timeout`, or 30 s. Ctrl-C ends the wait.
 
         Examples
         --------
@@ -458,6 +463,16 @@ class Client(
         host = (worker := thread_context.worker.get()) and worker.host
         if host and self.cluster is host.cluster and self._session is host.session:
             return
+        try:
+            self._finish_statements()
+        finally:
+            self._disconnect(timeout)
+
+    def _finish_statements(self) -> None:
+        if not self._session._is_forked:
+            self._statements.finish()
+
+    def _disconnect(self, timeout: float | str | None) -> None:
         teardowns, self._teardowns = self._teardowns, ()
         try:
             publish_last(self._session)
@@ -469,23 +484,14 @@ class Client(
                 seen_failures.forget(self._session)
             self._subscriptions.close()
             try:
-                if self._owned is None:
-                    self._stop_calls_on_shared_session()
-                else:
+                if isinstance(self._owned, Cluster):
+                    self._owned.close(timeout)
+                elif self._owned is not None:
                     self._owned.close()
-                    if not self._session._is_forked:
-                        self._session.deferrals.abandon_all()
             finally:
+                if self._owned is not None and not self._session._is_forked:
+                    self._session.deferrals.abandon_all()
                 self._close_journal()
-
-    def _stop_calls_on_shared_session(self) -> None:
-        """The session of a cluster object outlives its last client, whose unneeded calls must not."""
-        session = self._session
-        if self.cluster is None or not (session.finishing.may_exist or session.writes.has_any):
-            return
-        if all(other._session is not session for other in open_clients.all_open()):
-            with contextlib.suppress(ClusterLost):
-                session.finishing.stop()
 
     @awaitable
     def shutdown(self, timeout: float | str | None = None) -> None:
@@ -496,7 +502,7 @@ class Client(
         Parameters
         ----------
         timeout
-            Accepted for compatibility with Dask, and ignored.
+            As for :meth:`close`.
 
         Examples
         --------
@@ -505,6 +511,12 @@ class Client(
         >>> other.cluster.status
         'closed'
         """
+        try:
+            self._finish_statements()
+        finally:
+            self._shut_down_cluster(timeout)
+
+    def _shut_down_cluster(self, timeout: float | str | None) -> None:
         self._expect_end_of_cluster()
         try:
             if self.cluster is None and self.status == "running" and not self._session.is_over:
@@ -512,7 +524,7 @@ class Client(
         finally:
             self.close(timeout)
         if self.cluster is not None and (StandIn.is_used or not isinstance(self.cluster, LocalCluster)):
-            self.cluster.close()
+            self.cluster.close(timeout)
 
     def _expect_end_of_cluster(self) -> None:
         if self._takeover is not None:
@@ -533,7 +545,7 @@ class Client(
         except StarlingError as error:
             problem = str(error)
         if problem:
-            warnings.warn(f"the cluster was not shut down: {problem}", stacklevel=4)
+            warnings.warn(f"the cluster was not shut down: {problem}", stacklevel=5)
         else:
             concurrent.futures.wait([node.finished for node in schedulers], _SHUTDOWN_SECONDS)
 

@@ -24,11 +24,11 @@ from starling import errors
 from starling._adaptive import Adaptive as Adaptive
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.scaler import UNBOUNDED, JobScaler, Policy
-from starling._core import event_loop, open_clients, thread_context
+from starling._core import closing, event_loop, open_clients, thread_context
 from starling._core.addresses import ip_to_listen_on
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
-from starling._core.sizes import parse_bytes as parse_bytes
+from starling._core.sizes import parse_bytes
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute
 from starling._settings import config, nodes
@@ -478,14 +478,21 @@ class Cluster(event_loop.LoopOwner):
     # Shutdown.
 
     @awaitable
-    def close(self, timeout: float | None = None) -> None:
-        """Stops all jobs, and shuts down the cluster.
+    def close(self, timeout: float | str | None = None) -> None:
+        """Lets the running calls finish, and then stops all jobs and shuts down the cluster. Ctrl-C ends the wait.
 
         Parameters
         ----------
         timeout
-            Accepted for compatibility with Dask, and ignored.
+            How long to wait before the calls are killed, in seconds or as a string like `"10s"`. The default is Dask's
+            setting `starling.close-timeout`, or 30 s.
         """
+        try:
+            closing.let_calls_finish(self._companion.session, timeout, bool(self._companion.hello.get("hosted")))
+        finally:
+            self._shut_down()
+
+    def _shut_down(self) -> None:
         self._scaler.close()
         self._companion.close()
         _open.discard(self)
@@ -514,9 +521,13 @@ _open: set[Cluster] = set()
 @atexit.register
 def _close_all() -> None:
     try:
+        # A client that has connected by address releases its tasks, so that its cluster waits for their calls.
+        open_clients.close_all(lambda client: client.cluster is None)
         for cluster in list(_open):
             if not cluster._companion.session._is_forked:
-                cluster.__exit__()
+                # Ctrl-C only ends the wait for the calls.
+                with contextlib.suppress(KeyboardInterrupt):
+                    cluster.__exit__()
     finally:
         thread_context.stop_threads()
 

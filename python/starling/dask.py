@@ -21,7 +21,6 @@ from starling._computations.entry_points import note_inputs, set_results, starts
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
-from starling._core.lazy_exports import lazy_exports
 from starling._core.scopes import Scope
 from starling._core.task import Task
 from starling._dask_compat import graphs
@@ -46,9 +45,7 @@ from starling.future import Future, futures_of
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
-    from starling.client import Client as Client
-else:
-    __getattr__ = lazy_exports(__name__, "starling.client", "Client", "VersionMismatch")
+    from starling.client import Client
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import concurrent.futures
-import importlib
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 
@@ -71,6 +70,11 @@ class ProcessEnded(KilledWorker):
     """Every process that ran the task died, for example from `os._exit`, a crash in native code, or the OOM killer."""
 
 
+class ActorRestarted(KilledWorker):
+    """A named actor has restarted with empty state since this handle last reached it. The call has not run, and the
+    handle's next call goes to the new instance."""
+
+
 RAISED: Final = 1
 CANCELLED: Final = 2
 TIMED_OUT: Final = 3
@@ -90,14 +94,11 @@ class NativeWarning(RuntimeWarning):
     not support an expression of the installed Dask, or failed. The result is the same."""
 
 
+class QueryWarning(RuntimeWarning):
+    """A SQL query has succeeded, but its result may not be what you expect, for example because it has left out files
+    or rows. `Query.skipped` lists those as data."""
+
+
 class OptimizationWarning(RuntimeWarning):
     """An optimization has raised an error, so the computation continues without it. The result is the same. The message
     names both."""
-
-
-if not TYPE_CHECKING:
-    # `pack` and `unpack` are public names of this module, but the module that defines them imports this one.
-    def __getattr__(name):
-        if name not in ("pack", "unpack"):
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(importlib.import_module("starling._protocol.error_format"), name)

@@ -8,14 +8,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import seen_failures
-from starling._core.lazy_exports import lazy_exports
 from starling._core.seen_failures import SeenFailure
 from starling.future import Future
 
 if TYPE_CHECKING:
-    from starling.client import Client as Client
-else:
-    __getattr__ = lazy_exports(__name__, "starling.client", "Client")
+    from starling.client import Client
+
 _OPTIONS: Final = {
     "allow_other_workers",
     "priority",

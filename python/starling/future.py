@@ -30,9 +30,6 @@ if TYPE_CHECKING:
     from starling._computations.iteration_bar import IterationBar
     from starling.client import Client
 
-called_back = wait_for_callback
-"""The name under which earlier releases exported this function."""
-
 
 class Future:
     """A handle to the result of a task that may not have run yet. It can be passed to other tasks, and awaited.

@@ -19,8 +19,7 @@ from starling import _os
 from starling._clusters.deploy import connecting, program
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.devices import Devices, device_arguments
-from starling._clusters.deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
-from starling._clusters.deploy.program import ClientProgram
+from starling._clusters.deploy.program import LOCAL_DIRECTORY, ClientProgram
 from starling._clusters.deploy.program_watch import ProgramWatch
 from starling._clusters.deploy.shared_imports import SharedImports
 from starling._core import open_clients, retirement
@@ -336,18 +335,10 @@ class LocalCluster(Cluster):
         if (self._program is not None and self._program.script is not None) or self._preload.scripts:
             self._companion.session.rpc("start_processes")
 
-    @awaitable
-    def close(self, timeout: float | None = None) -> None:
-        """Shuts down the cluster.
-
-        Parameters
-        ----------
-        timeout
-            Accepted for compatibility with Dask, and ignored.
-        """
+    def _shut_down(self) -> None:
         if self._threads is not None:
             self._threads.close_workers()
-        super().close()
+        super()._shut_down()
         if self._threads is not None:
             self._threads.close()
         shutil.rmtree(self._folder, ignore_errors=True)

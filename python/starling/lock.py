@@ -15,7 +15,6 @@ from starling import errors
 from starling._core import open_clients, shared_names
 from starling._core.durations import seconds
 from starling._core.event_loop import in_thread
-from starling._core.lazy_exports import lazy_exports
 from starling._core.rpc import ask, is_awaited
 from starling._core.rpc_request import RpcRequest
 from starling._protocol import wire
@@ -23,10 +22,8 @@ from starling._protocol.call_format import StandIn
 from starling._settings.nodes import lease_ms
 
 if TYPE_CHECKING:
-    from starling.client import Client as Client
-    from starling.client import get_client as get_client
-else:
-    __getattr__ = lazy_exports(__name__, "starling.client", "Client", "get_client")
+    from starling.client import Client
+
 _Self = TypeVar("_Self", bound="_Holdable")
 
 _SLOT_SECONDS: Final = 0.25

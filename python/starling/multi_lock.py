@@ -9,8 +9,7 @@ from typing import Any, Final
 from starling._core import open_clients
 from starling._core.durations import deadline
 from starling._core.rpc import is_awaited
-from starling.client import Client as Client
-from starling.client import get_client as get_client
+from starling.client import Client
 from starling.lock import Lock, _Holdable
 
 _RETRY_SECONDS: Final = (0.01, 0.1)

@@ -7,12 +7,13 @@ import os
 import threading
 import warnings
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from starling import errors
 from starling._computations.entry_points import run_computation, set_results, wait_with_bar
-from starling._core import source_changes
+from starling._core import event_loop, source_changes
+from starling._core.callbacks import wait_for_callback
 from starling._core.durations import deadline
 from starling._core.scopes import Scope
 from starling._core.task import FINISHED, PENDING, Failure, Released, Task
@@ -20,6 +21,7 @@ from starling._sql.arrow_exchange import (
     Partitions,
     StoredRows,
     has_stored_rows,
+    notes_of,
     receive_rows,
     request_rows,
     start_query,
@@ -29,9 +31,14 @@ from starling._sql.file_tables import Files as Files
 from starling._sql.file_tables import Table as Table
 from starling._sql.file_tables import locations_of
 from starling._sql.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
+from starling._sql.large_integers import to_exact_pandas
+from starling._sql.notes import Notes
+from starling._sql.notes import Skipped as Skipped
+from starling._sql.notes import SkippedFile as SkippedFile
+from starling._sql.notes import SkippedRow as SkippedRow
 from starling._sql.parameters import Parameters, encode_parameters
 from starling._sql.storage_options import describe_storage, encode_storage_options
-from starling.errors import FutureCancelledError, StarlingError
+from starling.errors import FutureCancelledError, QueryWarning, StarlingError
 
 if TYPE_CHECKING:
     import dask.dataframe
@@ -47,10 +54,16 @@ Frame: TypeAlias = "pandas.DataFrame | polars.DataFrame | pyarrow.Table | dask.d
 
 
 class Query:
-    """A running query, as :meth:`Client.sql` returns it. Deleting this object cancels the query.
+    """A running query, as :meth:`Client.sql` returns it.
 
-    If Ctrl-C interrupts the wait for its rows, a query that only reads stops, and the next fetch starts it again. A
-    statement that writes continues, and is never repeated. A `timeout` stops nothing.
+    Deleting this object cancels a query that only reads. If Ctrl-C interrupts the wait for its rows, such a query
+    stops, and the next fetch starts it again. A statement that writes survives this object, and is never repeated. A
+    `timeout` stops nothing.
+
+    The methods block, also on an asynchronous client. `await query` brings the rows to the client without blocking the
+    event loop, and returns the query, as in `(await client.sql(...)).to_pandas()`.
+
+    Whichever call first gets the result raises each of the engine's notes as a :class:`QueryWarning`.
 
     Examples
     --------
@@ -74,6 +87,8 @@ class Query:
         parameters: Parameters | None = None,
         storage_options: Mapping[str, Any] | None = None,
     ) -> None:
+        from starling._sql.statements import only_reads
+
         if not isinstance(sql, str):
             raise TypeError(f"the query is a {type(sql).__qualname__}: give a string")
         files = {name: locations_of(name, given) for name, given in tables.items() if not is_frame(given)}
@@ -102,7 +117,50 @@ class Query:
         # Only a statement without side effects leaves rows on the workers.
         self._is_fetching = False
         self._restarts_left = source_changes.RESTARTS_MAX
+        self._only_reads = only_reads(sql)
+        # Filled when the result first arrives.
+        self._notes: Notes | None = None
+        self._unraised_warnings: list[str] = []
         self._start()
+        if not self._only_reads:
+            self._run_to_completion()
+
+    def _run_to_completion(self) -> None:
+        assert isinstance(self._rows, Task)
+        if self._client.asynchronous:
+            self._client._statements.add(self, self._rows)
+        else:
+            self._finish(stacklevel=6)
+
+    def _finish(self, stacklevel: int = 7) -> None:
+        """Waits for a statement that writes, and raises its error or warnings. An interrupt cancels the statement.
+
+        The default `stacklevel` is that of the caller of `Client.close`.
+        """
+        if isinstance(task := self._rows, Task):
+            try:
+                wait_with_bar([task], task.wait)
+            except BaseException:
+                if task.status == PENDING:
+                    self.cancel()
+                raise
+            finally:
+                self._client._statements.discard(self)
+            if not has_stored_rows(task):
+                self._keep_notes(notes_of(task))
+        self._raise_warnings(stacklevel)
+
+    def _keep_notes(self, notes: Notes) -> None:
+        with self._lock:
+            if self._notes is None:
+                self._notes = notes
+                self._unraised_warnings.extend(notes.warnings)
+
+    def _raise_warnings(self, stacklevel: int = 3) -> None:
+        with self._lock:
+            messages, self._unraised_warnings = self._unraised_warnings, []
+        for message in messages:
+            warnings.warn(message, QueryWarning, stacklevel=stacklevel)
 
     def _start(self) -> None:
         run_computation(self._client._session, "sql", self._send)
@@ -126,11 +184,8 @@ class Query:
 
     def _gate(self) -> Task | None:
         """A statement that writes waits for the stale calls of Dask's writers."""
-        if not self._client._session.writes.has_any:
-            return None
-        from starling._sql.statements import only_reads
-
-        return None if only_reads(self.sql) else self._client._session.writes.gate()
+        writes = self._client._session.writes
+        return writes.gate() if writes.has_any and not self._only_reads else None
 
     def _follow(self, task: Task, sources: object) -> None:
         """Makes this task the holder of the rows. Its callback must not keep the query alive."""
@@ -169,7 +224,7 @@ class Query:
                 return False
             self._restarts_left -= 1
             self._start()
-        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=6)
+        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=7)
         return True
 
     def _fetch(self, wait: Callable[[], _T]) -> _T:
@@ -189,15 +244,16 @@ class Query:
                 if not isinstance(error, Exception):
                     self._stop()
                 raise
+            finally:
+                if not (isinstance(rows, Task) and rows.status == PENDING):
+                    self._client._statements.discard(self)
 
     def _stop(self) -> None:
-        from starling._sql.statements import only_reads
-
         with self._lock:
             rows = self._rows
             if not isinstance(rows, Task) or not (rows.status == PENDING or has_stored_rows(rows)):
                 return
-            if not only_reads(self.sql):
+            if not self._only_reads:
                 return
             self._is_stopped = True
         self._client._session.release([rows], lets_calls_finish=False)
@@ -214,6 +270,7 @@ class Query:
         >>> query
         <Query: cancelled, ...>
         """
+        self._client._statements.discard(self)
         session = self._client._session
         cancelled = Released(session.new_task("query"))
         cancelled.failure = Failure(errors.CANCELLED, "the query was cancelled: call client.sql again")
@@ -231,6 +288,11 @@ class Query:
         timeout
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
+        table = self._fetch_table(timeout)
+        self._raise_warnings()
+        return table
+
+    def _fetch_table(self, timeout: float | str | None = None) -> pyarrow.Table:
         return self._fetch(functools.partial(self._receive_table, deadline(timeout)))
 
     def _receive_table(self, time_left: Callable[[], float | None]) -> pyarrow.Table:
@@ -239,6 +301,7 @@ class Query:
         while isinstance(rows := self._advance(is_wanted=True), Task):
             try:
                 if (table := receive_rows(rows, time_left())) is not None:
+                    self._keep_notes(notes_of(rows))
                     return table
             except StarlingError as error:
                 if not self._restart(rows, error):
@@ -265,17 +328,21 @@ class Query:
             The query has failed.
         """
         self._is_prefetched = False
-        return partitions_to_dask(self._client, self._fetch(self._take_partitions), options)
+        frame = partitions_to_dask(self._client, self._fetch(self._take_partitions), options)
+        self._raise_warnings()
+        return frame
 
     def _take_partitions(self) -> StoredRows:
         with self._lock:
             rows = self._rows
         if isinstance(rows, Task):
             if (table := receive_rows(rows)) is not None:
+                self._keep_notes(notes_of(rows))
                 rows = scatter_table(self._client, table)
             else:
                 with Scope(self._client._session):
                     partitions = take_partitions(self._client, rows)
+                self._keep_notes(partitions.notes)
                 for future in partitions:
                     future._task.sources = rows.sources
                 self._rows = rows = partitions
@@ -285,20 +352,53 @@ class Query:
     def to_pandas(self, **options: Any) -> pandas.DataFrame:
         """Waits for the query, and returns the result as a pandas DataFrame.
 
+        An integer column with NULLs becomes `float64`, unless it has a value beyond 2**53 that this could round. Then
+        it becomes `Int64` or `UInt64`.
+
         Parameters
         ----------
         **options
             Passed to `pyarrow.Table.to_pandas`.
         """
-        return self.to_arrow().to_pandas(**options)
+        table = self._fetch_table()
+        self._raise_warnings()
+        return to_exact_pandas(table, options)
 
     def to_polars(self) -> polars.DataFrame:
         """Waits for the query, and returns the result as a Polars DataFrame."""
         import polars
 
-        frame = polars.from_arrow(self.to_arrow())
+        frame = polars.from_arrow(self._fetch_table())
         assert isinstance(frame, polars.DataFrame)
+        self._raise_warnings()
         return frame
+
+    def skipped(self) -> Skipped:
+        """Waits for the query, and returns the files and rows that `on_bad_file` and `on_bad_row` have left out.
+
+        This fetches the rows, so call :meth:`to_dask` first if they should stay on the workers.
+
+        Examples
+        --------
+        >>> client.sql("SELECT 1").skipped()
+        Skipped(file_count=0, row_count=0, files=[], rows=[])
+        """
+        if self._notes is None:
+            self._fetch_table()
+        assert self._notes is not None
+        self._raise_warnings()
+        return self._notes.skipped
+
+    def __await__(self) -> Generator[Any, None, Query]:
+        yield from self._receive_async().__await__()
+        self._raise_warnings()
+        return self
+
+    async def _receive_async(self) -> None:
+        while isinstance(rows := self._advance(is_wanted=True), Task) and rows.status == PENDING:
+            await wait_for_callback(rows.when_done)
+        # This waits again only if the query has to start over.
+        await event_loop.in_thread(self._fetch_table)
 
     def __repr__(self) -> str:
         rows = self._advance()

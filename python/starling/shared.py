@@ -13,15 +13,12 @@ from starling import _shared_values
 from starling._core import event_loop, open_clients, shared_names, task_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
-from starling._core.lazy_exports import lazy_exports
 from starling._core.rpc import ask, is_awaited
 from starling._core.rpc_request import RpcRequest
 
 if TYPE_CHECKING:
-    from starling.client import Client as Client
-    from starling.client import get_client as get_client
-else:
-    __getattr__ = lazy_exports(__name__, "starling.client", "Client", "get_client")
+    from starling.client import Client
+
 _TEXT_BYTES_MAX = 2**20
 """The cluster refuses a longer value."""
 

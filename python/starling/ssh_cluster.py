@@ -20,8 +20,9 @@ from starling._clusters.deploy.ssh import Host, RemoteNode, logger
 from starling._core.addresses import unparse_host_port
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable, blocking
+from starling._core.sizes import parse_bytes
 from starling._settings import export, keywords
-from starling.cluster import Cluster, parse_bytes
+from starling.cluster import Cluster
 
 _CONNECT_SECONDS: Final = 5
 _LOGINS_MAX: Final = 8
@@ -160,16 +161,16 @@ class SSHCluster(Cluster):
         return False
 
     @awaitable
-    def close(self, timeout: float | None = None) -> None:
+    def close(self, timeout: float | str | None = None) -> None:
         """Shuts down the workers, and then the scheduler.
 
         Parameters
         ----------
         timeout
-            Accepted for compatibility with Dask, and ignored.
+            How long to wait for running calls, as in :meth:`starling.Cluster.close`.
         """
         try:
-            super().close()
+            super().close(timeout)
         finally:
             self._end_scheduler()
 

@@ -1,6 +1,5 @@
 """`Worker` and `get_worker`, and the entry point of worker processes: `python -m starling.worker`."""
 
-from starling._distributed import as_distributed as as_distributed
 from starling._worker.main import main
 from starling._worker.slot import Worker, get_worker
 

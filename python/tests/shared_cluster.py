@@ -40,7 +40,7 @@ class SharedCluster:
 
     def close(self) -> None:
         if self._cluster is not None:
-            self._cluster.close()
+            self._cluster.close(timeout=0)
             self._cluster = None
 
 
@@ -54,4 +54,6 @@ def clean_up(client: Client) -> bool:
         if time.monotonic() > deadline:
             return False
         time.sleep(0.05)
+    # The scheduler has forgotten these calls, but they would keep the slots of the next module.
+    client.stop_unneeded_calls()
     return len(client.nthreads()) == WORKERS

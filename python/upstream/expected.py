@@ -29,7 +29,7 @@ REFUSALS: dict[str, tuple[str, ...]] = {
         "test_client::test_get_foo_lost_keys",
         "test_client::test_scatter_compute_store_lose_processing",
     ),
-    "expects an actor to be lost with its worker, but it is constructed again": (
+    "expects the error of Dask for a lost actor, and not `KilledWorker`": (
         "test_actor::test_actor_worker_host_leaves_gracefully",
     ),
     "expects the method `p2p` to refuse columns that `tasks` can shuffle": (

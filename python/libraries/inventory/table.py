@@ -71,7 +71,8 @@ ROWS: Final[dict[str, Support]] = {
     # These cannot matter.
     "*({loop,io_loop}=)": _LOOP,
     "*.{close,close_gracefully,kill,restart,stop}(reason=)": _REASON,
-    "{Client,*Cluster,Scheduler,Worker,Nanny}.close({timeout,executor_wait,nanny}=)": _CLOSING,
+    "{SpecCluster,Scheduler,Worker,Nanny}.close({timeout,executor_wait,nanny}=)": _CLOSING,
+    "{Client,*Cluster}.close(timeout=)": _AS_IN_DASK,
     "Nanny.{kill,restart}(timeout=)": _CLOSING,
     "*Cluster({silence_logs,quiet}=)": no_effect("Nodes log only errors, unless `STARLING_LOG` is set."),
     "*Cluster(scheduler_sync_interval=)": no_effect("A cluster asks its scheduler when it needs an answer."),

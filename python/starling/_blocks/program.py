@@ -66,27 +66,15 @@ class Program(NamedTuple):
 
 @PortableFunction
 def run_program(program: StoredProgram, *values: Any) -> Any:
-    """Returns the only result, or the tuple of several. A worker of an earlier release runs the original functions."""
-    if hasattr(importlib.import_module("starling._protocol.wire"), "KERNELS"):
-        return importlib.import_module("starling._blocks.interpreter").interpret(program, values)
-    # That worker lacks the classes above.
-    calls, result_registers, *_ = program
-    registers = list(values)
-    for operands, keywords, released, _uses in calls:
-        function, *args = map(registers.__getitem__, operands)
-        named = dict(zip(keywords, args[len(args) - len(keywords) :], strict=True))
-        registers.append(function(*args[: len(args) - len(keywords)], **named))
-        for at in released:
-            registers[at] = None
-    results = tuple(None if at < 0 else registers[at] for at in result_registers)
-    return results if len(results) > 1 else results[0]
+    """Returns the only result, or the tuple of several."""
+    # The interpreter imports this module.
+    return importlib.import_module("starling._blocks.interpreter").interpret(program, values)
 
 
 @PortableFunction
 def load_partial(narrow: dict[str, Any]) -> Any:
     """Loads a partial result that only programs take. A `slice` has an array, its axes, and its final dtype."""
-    is_current = hasattr(importlib.import_module("starling._protocol.wire"), "KERNELS")
-    lazy = importlib.import_module("starling._blocks.engine.lazy") if is_current else None
+    lazy = importlib.import_module("starling._blocks.engine.lazy")
 
     def load(item: Any) -> Any:
         if type(item) in (list, tuple):
@@ -94,7 +82,6 @@ def load_partial(narrow: dict[str, Any]) -> Any:
         if type(item) is not slice:
             return item
         stored, axes, dtype = item.start, item.stop, item.step
-        array = stored.transpose(axes)
-        return lazy.widen(array, dtype) if lazy else array.astype(dtype, copy=False)
+        return lazy.widen(stored.transpose(axes), dtype)
 
-    return (lazy.Partial if lazy else dict)({name: load(item) for name, item in narrow.items()})
+    return lazy.Partial({name: load(item) for name, item in narrow.items()})

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from starling._client import everywhere
 from starling._code import requirements
+from starling._code.sender import LocalProgram
 from starling._core import open_clients, plain_results, task_context
 from starling._core.client_base import ClientBase
 from starling._protocol.bundle_format import Environment
@@ -67,6 +68,9 @@ class CodeOptions(NamedTuple):
         is_enabled = _sends_modules if self.follows_setting else lambda: True
         local_path = program.path if program is not None and environment is None else None
         session.code.configure(is_enabled if self.sends_modules else None, environment, local_path)
+        if program is not None:
+            cluster_folder = cast(Any, client.cluster)._folder
+            session.code.follow_program(LocalProgram(program.id, program.working_directory, cluster_folder))
         check_workers(client)
         if environment is not None:
             _build_on_workers(client)

@@ -16,15 +16,17 @@ import operator
 import os
 import sys
 import sysconfig
+import time
 import types
 from collections.abc import Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from typing import Any, Final, NamedTuple
 
+from starling import _os
 from starling._code import differences, imported_sources, importer, references, variable_states
 from starling._code.differences import ModuleChanges
 from starling._code.imported_sources import FileContent
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
 from starling._protocol.bundle_format import Source
 
 _HISTORY_MAX: Final = 16
@@ -102,6 +104,10 @@ class UserModule:
         # Other loaders may transform the code.
         if type(self.spec.loader) is not SourceFileLoader:
             return False
+        # So may decorators. A file that is older than this process has not been edited.
+        with contextlib.suppress(OSError):
+            if (age := _os.process_age(os.getpid())) and os.path.getmtime(self.source.path) < time.time() - age - 1:
+                return False
         cached, read_at = self.spec.cached, self.file.read_at
         return self._lacks_functions(self._code) or differences.differs_from_bytecode(self._code, cached, read_at)
 
@@ -125,6 +131,8 @@ class Catalog:
 
     def __init__(self) -> None:
         self.modules: dict[str, UserModule] = {}
+        self.packages: tuple[str, ...] = ()
+        """The top-level names of the modules."""
         self._folder = os.path.join(imported_sources.program_folder(), "")
         self._library = tuple(
             os.path.join(os.path.realpath(sysconfig.get_path(it)), "") for it in ("stdlib", "purelib")
@@ -188,6 +196,7 @@ class Catalog:
                             variable_states.add(name, module)
                         version = _Version(new.serial, previous.source, previous.module is not module)
                         self._history.setdefault(name, collections.deque(maxlen=_HISTORY_MAX)).append(version)
+        self.packages = tuple(sorted({name.partition(".")[0] for name in self.modules}))
         if changed:
             self._changes.clear()
         for name in (self._last_name, *self.modules):

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
 from starling._code.name_uses import nested_code
 
 _BYTECODE_HEADER_BYTES: Final = 16

@@ -8,37 +8,46 @@ the program, it also has `variable_states.py` surround its execution.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import sys
 import time
 import traceback
 import types
-from collections.abc import Sequence
+import zlib
+from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from typing import Any, Final, NamedTuple
 
 from starling._code import variable_states
-from starling._code.importer import variables_of
+from starling._code.kept_sources import KeptLoader, KeptSources
+from starling._code.module_variables import variables_of
 
 SOURCE_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit on the source that one task needs."""
 _INSTALLED: Final = re.compile(r"/(site-packages|dist-packages|[^/]+\.egg)/")
 _STANDARD_LIBRARY: Final = os.path.join(os.path.dirname(contextlib.__file__), "")
-_NEVER_SENT: Final = ("__main__", "__mp_main__", "starling", "cloudpickle")
+_NEVER_SENT: Final = ("__main__", "__mp_main__", "starling", "cloudpickle", "dask")
 
 
 class FileContent(NamedTuple):
     data: bytes
     """Empty if the file exceeds :data:`SOURCE_BYTES_MAX`."""
     nbytes: int
+    checksum: int
+    """That of the whole file, regardless of its line endings."""
     read_at: float
 
     @classmethod
     def read(cls, path: str) -> FileContent:
         with open(path, "rb") as file:
-            nbytes = os.fstat(file.fileno()).st_size
-            return cls(file.read() if nbytes <= SOURCE_BYTES_MAX else b"", nbytes, time.time())
+            return cls.of(file.read())
+
+    @classmethod
+    def of(cls, data: bytes) -> FileContent:
+        checksum = zlib.crc32(data.replace(b"\r\n", b"\n"))
+        return cls(data if len(data) <= SOURCE_BYTES_MAX else b"", len(data), checksum, time.time())
 
 
 _recorded: Final[dict[str, tuple[ModuleSpec, FileContent]]] = {}
@@ -77,6 +86,13 @@ def _record(spec: ModuleSpec) -> None:
         _recorded[spec.name] = spec, FileContent.read(spec.origin or "")
 
 
+def _prefer_kept(spec: ModuleSpec, kept_sources: KeptSources) -> None:
+    path, content = spec.origin or "", recorded(spec)
+    if (kept := kept_sources.find(path)) and content is not None and kept != content.data:
+        spec.loader = KeptLoader(spec.name, path, kept)
+        _recorded[spec.name] = spec, FileContent.of(kept)
+
+
 def _is_in_program(path: str) -> bool:
     return os.path.realpath(path).startswith(os.path.join(program_folder(), ""))
 
@@ -92,14 +108,20 @@ def _is_tracked(spec: ModuleSpec) -> bool:
     return may_be_users(spec) and _is_in_program(str(spec.origin))
 
 
-def _track_variables(spec: ModuleSpec) -> None:
+def _track_variables(name: str, module: types.ModuleType) -> contextlib.AbstractContextManager[None]:
+    return variable_states.importing(name, module, is_outermost=not _is_importing())
+
+
+def _surround_execution(
+    spec: ModuleSpec, surround: Callable[[types.ModuleType], contextlib.AbstractContextManager[None]]
+) -> None:
     """The loader keeps its class, by which tools tell that the module is plain source."""
     loader: Any = spec.loader
 
     def exec_module(module: types.ModuleType) -> None:
         vars(loader).pop("exec_module", None)
         try:
-            with variable_states.importing(spec.name, module, is_outermost=not _is_importing()):
+            with surround(module):
                 loader.exec_module(module)
         except BaseException as error:
             # Python hides the frames of importlib only if no other is among them.
@@ -114,6 +136,18 @@ class _Recorder:
 
     tracks_variables = True
     """False in a worker process."""
+    kept_sources: KeptSources | None = None
+    """Set in a process of a local cluster."""
+    enter_import_folder: Callable[[str], contextlib.AbstractContextManager[None]] | None = None
+    """Set in a process of a local cluster once the program has moved. It takes the name of a module."""
+    import_folders: Final[dict[str, tuple[int, str]]] = {}
+    """For each module, the number of its last import in this process, and the working directory at that time."""
+    import_count = 0
+
+    def content_to_import(self, path: str) -> FileContent:
+        """What an import of this file would run now."""
+        kept = self.kept_sources and self.kept_sources.find(path)
+        return FileContent.of(kept) if kept else FileContent.read(path)
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: types.ModuleType | None = None
@@ -127,8 +161,15 @@ class _Recorder:
         if spec is None or not may_be_users(spec):
             return None
         _record(spec)
+        self.import_count += 1
+        with contextlib.suppress(OSError):
+            self.import_folders[name] = self.import_count, os.getcwd()
+        if self.kept_sources is not None and target is None and type(spec.loader) is SourceFileLoader:
+            _prefer_kept(spec, self.kept_sources)
         if self.tracks_variables and type(spec.loader) is SourceFileLoader and _is_tracked(spec):
-            _track_variables(spec)
+            _surround_execution(spec, functools.partial(_track_variables, name))
+        elif (enter := self.enter_import_folder) is not None and isinstance(spec.loader, SourceFileLoader):
+            _surround_execution(spec, lambda _: enter(name))
         return spec
 
     def _precedes_path_finder(self) -> bool:

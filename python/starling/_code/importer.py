@@ -3,13 +3,14 @@
 A *namespace* holds imported modules, in one version each. Bundles that agree share a namespace, and so their modules'
 state. A module that a plugin or `Client.run` has set up belongs to every namespace that can use it. `sys.modules` has
 only the modules of the bundles that are in use. While calls with different versions of a module overlap in one process,
-its entry is a dispatcher that forwards to the caller's version.
+its entry is a dispatcher that forwards to the caller's version. A sent module hides a different copy of the worker's
+for as long as it is in use.
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
-import functools
 import gc
 import importlib.util
 import linecache
@@ -24,8 +25,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any, Final, cast
 
-from starling._code import references, set_up_modules
-from starling._protocol import bundle_format, call_format
+from starling._code import imported_sources, set_up_modules, variable_digests, worker_copies
+from starling._code.module_variables import variables_of
+from starling._protocol import bundle_format, call_format, main_thread
 from starling._protocol.bundle_format import Bundle, Source
 from starling._protocol.wire import Buffer
 
@@ -59,7 +61,10 @@ class _Namespace:
 
     def spec(self, name: str) -> ModuleSpec:
         path, _, is_package = self.sources[name]
-        spec = ModuleSpec(name, cast(Any, Loader(self, name)), origin=path or None, is_package=is_package)
+        copy = worker_copies.specs.get(name)
+        # The data files of a module lie beside the worker's copy, unless the worker sees the client's files.
+        origin = copy.origin if copy and copy.has_location and path and not os.path.exists(path) else path
+        spec = ModuleSpec(name, cast(Any, Loader(self, name)), origin=origin or None, is_package=is_package)
         spec.has_location = bool(path)
         if is_package and path:
             # This spelling of the folder has our finder even if the worker sees the client's files.
@@ -67,6 +72,8 @@ class _Namespace:
             spec.submodule_search_locations = [entry := os.path.join(folder, os.curdir)]
             for key in [entry] if os.path.isdir(folder) else [entry, folder]:
                 sys.path_importer_cache[key] = _PackageLister(name)
+            # The worker's copy may have submodules that are not sent, such as compiled ones.
+            spec.submodule_search_locations += (copy and copy.submodule_search_locations) or ()
         return spec
 
     def load(self, name: str) -> Any:
@@ -83,7 +90,7 @@ class _Namespace:
 
 
 class Loader:
-    """The loader of a sent module. `__file__` is the client's path, so tracebacks show source lines on both sides."""
+    """The loader of a sent module. Its code has the client's path, so tracebacks show source lines on both sides."""
 
     def __init__(self, namespace: _Namespace, name: str) -> None:
         self._namespace, self._name, self._source = namespace, name, namespace.sources[name]
@@ -102,8 +109,12 @@ class Loader:
             for other, submodule in modules.items() if self._source.is_package else ():
                 if other.rpartition(".")[0] == name:
                     variables[other.rpartition(".")[2]] = submodule
+            if self._source.is_package and name in worker_copies.specs:
+                _bind_own_submodules(name, variables)
+        enter_folder = imported_sources.recorder.enter_import_folder
         try:
-            exec(compile(self._source.text, self._source.path, "exec", dont_inherit=True), variables)
+            with contextlib.nullcontext() if enter_folder is None else enter_folder(name):
+                exec(compile(self._source.text, self._source.path, "exec", dont_inherit=True), variables)
         except BaseException:
             modules.pop(name, None)
             raise
@@ -121,7 +132,7 @@ class Loader:
         return pathlib.Path(path).read_bytes()
 
     def get_resource_reader(self, name: str) -> Any:
-        return types.SimpleNamespace(files=lambda: pathlib.Path(self._source.path).parent)
+        return types.SimpleNamespace(files=lambda: pathlib.Path(self._namespace.spec(name).origin or "").parent)
 
 
 class _PackageLister:
@@ -170,7 +181,7 @@ def _resolve(dispatcher: _Dispatcher) -> Any:
 
 
 class _Finder:
-    """The first of `sys.meta_path`. It knows only modules of which the worker has no copy."""
+    """The first of `sys.meta_path`. It knows only the modules that bundles provide."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         namespace = _namespace_of(name)
@@ -181,7 +192,7 @@ class _Finder:
         PathFinder.invalidate_caches()
         with _lock:
             for loaded in _loaded.values():
-                loaded.names -= _find_copies(loaded.bundle).keys()
+                loaded.choose_modules()
             _show(list(visible))
             call_format.forget_functions()
 
@@ -189,13 +200,36 @@ class _Finder:
 class LoadedBundle:
     """A bundle in a worker's process."""
 
-    def __init__(self, bundle: Bundle, names: frozenset[str]) -> None:
+    def __init__(self, bundle: Bundle) -> None:
         self.bundle = bundle
-        self.names = names
-        """The modules that the worker lacks."""
         self.users = 0
         self.was_used = True
+        self.is_verified = False
+        """True once the worker is known to have the client's code and variables."""
+        self.choice = _own_copies().choose(bundle)
+        self.equal_copies = _Namespace()
+        """Stands for the worker's own copies while another bundle hides them."""
         self._place(None)
+
+    def choose_modules(self) -> None:
+        """Compares the bundle with the worker's files again."""
+        previous, self.choice = self.choice, _own_copies().choose(self.bundle)
+        if self.choice != previous:
+            self.is_verified = False
+            self._place(self.namespace)
+
+    def verify(self) -> None:
+        """Raises if a task would run other code than the client, or see another value of a variable."""
+        with _lock:
+            _own_copies().refuse_outdated(self.bundle, self.choice)
+        if self.bundle.details.variables:
+            main_thread.on_main(variable_digests.verify)(self.bundle.details)
+        self.is_verified = True
+
+    @property
+    def names(self) -> frozenset[str]:
+        """The modules that the bundle provides."""
+        return self.choice.sent
 
     @property
     def sources(self) -> dict[str, Source]:
@@ -242,7 +276,7 @@ class Use:
 
     def __init__(self, bundle: Bundle, notify: Notify, sets_up: bool = False) -> None:
         with _lock:
-            self._loaded = _loaded.get(bundle.digest) or _load(bundle, notify)
+            self._loaded = _loaded.get(bundle.digest) or _load(bundle)
             if self._loaded.set_ups_seen != set_up_modules.additions:
                 self._loaded.follow_set_ups()
             self._loaded.acquire()
@@ -250,6 +284,12 @@ class Use:
         # A token would not do: a task may begin a use on the main thread, and close it on its own.
         self._outer = bundle_format.running.get()
         bundle_format.running.set(bundle)
+        if not self._loaded.is_verified:
+            try:
+                self._loaded.verify()
+            except BaseException:
+                self.close()
+                raise
 
     def close(self) -> None:
         loaded = self._loaded
@@ -275,7 +315,7 @@ class Use:
                 error.msg = f"{error.msg}: {'if that is a module, ' * is_member}{MISSING_MODULE_ADVICE}"
                 error.args = (error.msg,)
         elif isinstance(error, FileNotFoundError):
-            paths = (self._loaded.bundle.sources[name].path for name in self._loaded.names)
+            paths = (self._loaded.bundle.sources[name].path for name in self._loaded.names - worker_copies.specs.keys())
             if any(os.path.join(os.path.dirname(path), "") in str(error) for path in paths if path):
                 text = f"{error.strerror or error} ({_DATA_ADVICE})"
                 error.args = (error.errno or errno.ENOENT, text) if error.strerror else (text,)
@@ -295,10 +335,8 @@ _loaded: Final[dict[bytes, LoadedBundle]] = {}
 _namespaces: Final[weakref.WeakSet[_Namespace]] = weakref.WeakSet()
 _installed: Final[dict[str, Any]] = {}
 """The entries that this module has made in `sys.modules`."""
-_copy_hashes: Final[dict[str, int]] = {}
-"""The hashes of the sources of the worker's own modules, from before their import."""
-_sent_at_import: Final[dict[str, dict[str, int]]] = {}
-"""For each of the worker's own modules, the hashes of the sent modules that it may have imported."""
+_hidden: Final[dict[str, Any]] = {}
+"""The worker's own modules that sent ones have replaced in `sys.modules`."""
 
 
 def decode(encoded: Buffer) -> Bundle:
@@ -346,76 +384,33 @@ def hide_unused() -> None:
         _show([loaded for loaded in visible if loaded.users])
 
 
-def variables_of(module: object) -> dict[str, Any]:
-    """A module's dict. `vars` would import a lazy module."""
-    try:
-        variables = object.__getattribute__(module, "__dict__")
-    except AttributeError:
-        return {}
-    return variables if type(variables) is dict else {}
-
-
-def _load(bundle: Bundle, notify: Notify) -> LoadedBundle:
+def _load(bundle: Bundle) -> LoadedBundle:
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)
-    copies = _find_copies(bundle)
-    sent = {name: hash(source.text) for name, source in bundle.sources.items() if name not in copies}
-    for name, path in copies.items():
-        source = bundle.sources[name]
-        if stale := _stale_imports(name, source, sent):
-            text = f"has imported its own {name} with another version of {', '.join(stale)}: call client.restart()"
-            notify(bundle, f"imports of {name}", text)
-        if source.path and _hash_of_copy(name, path) not in (None, hash(source.text)):
-            advice = "update or remove it, and call client.restart()"
-            notify(
-                bundle, f"module {name}", f"uses its own {name} ({path}), which differs from this client's: {advice}"
-            )
+    loaded = LoadedBundle(bundle)
     if not _loaded:
         threading.Thread(target=_drop_idle, name="starling-modules", daemon=True).start()
-    loaded = _loaded[bundle.digest] = LoadedBundle(bundle, frozenset(sent))
+    _loaded[bundle.digest] = loaded
     return loaded
 
 
-def _find_copies(bundle: Bundle) -> dict[str, str]:
-    """The files of the modules that the worker has itself."""
+def _own_copies() -> worker_copies.WorkerCopies:
+    return worker_copies.WorkerCopies(_own_module, _finder)
 
-    @functools.cache
-    def find(name: str) -> ModuleSpec | None:
+
+def _own_module(name: str) -> Any:
+    """The module that the worker has imported from its own files, or `None`."""
+    module = sys.modules.get(name)
+    is_sent = module is _installed.get(name) or isinstance(variables_of(module).get("__loader__"), Loader)
+    return _hidden.get(name) if module is None or is_sent else module
+
+
+def _bind_own_submodules(package: str, variables: dict[str, Any]) -> None:
+    """The worker's own submodules are imported once, so only one version of their package has bound them."""
+    for name, module in list(sys.modules.items()):
         parent, _, child = name.rpartition(".")
-        if (module := sys.modules.get(name)) is not None and module is not _installed.get(name):
-            return variables_of(module).get("__spec__") or ModuleSpec(name, None, origin="<in memory>")
-        if parent:
-            # For a dotted name, the finder would expect the parent to be imported.
-            locations = (package := find(parent)) and package.submodule_search_locations
-            spec = PathFinder.find_spec(child, list(locations)) if locations else None
-        else:
-            finders = (it for it in sys.meta_path if it is not _finder and hasattr(it, "find_spec"))
-            spec = next(filter(None, (finder.find_spec(name, None, None) for finder in finders)), None)
-        # Any folder of that name passes for a namespace package.
-        is_folder = spec is not None and spec.origin is None
-        return None if is_folder and name in bundle.sources and bundle.sources[name].path else spec
-
-    return {name: spec.origin or "" for name in bundle.sources if (spec := find(name))}
-
-
-def _hash_of_copy(name: str, path: str) -> int | None:
-    """`None` if the source is not available."""
-    if name not in sys.modules or name not in _copy_hashes:
-        try:
-            _copy_hashes[name] = hash(importlib.util.decode_source(pathlib.Path(path).read_bytes()))
-        except (OSError, SyntaxError, ValueError):
-            return None
-    return _copy_hashes[name]
-
-
-def _stale_imports(name: str, source: Source, sent: dict[str, int]) -> list[str]:
-    """The sent modules of which one of the worker's own may have bound another version. It is imported only once."""
-    if name not in sys.modules or name not in _sent_at_import:
-        _sent_at_import[name] = sent
-    if not (changed := sorted(it for it, old in _sent_at_import[name].items() if sent.get(it, old) != old)):
-        return []
-    imports = references.import_statements(source.compile(), name if source.is_package else name.rpartition(".")[0])
-    return changed if any(it in sent for it in imports) else []
+        if parent == package and module is not None and module is _own_module(name):
+            variables.setdefault(child, module)
 
 
 def _choose_namespace(sender: str, sources: dict[str, Source], current: _Namespace | None) -> _Namespace:
@@ -446,6 +441,8 @@ def _namespace_of(name: str) -> _Namespace | None:
     """The namespace that provides a module to the caller."""
     candidates: Iterable[LoadedBundle] = visible[::-1]
     if (running := _running()) is not None:
+        if name in running.choice.equal and type(_installed.get(name)) is _Dispatcher:
+            return running.equal_copies
         candidates = [running, *candidates]
     return next((loaded.namespace for loaded in candidates if name in loaded.names), None)
 
@@ -457,16 +454,48 @@ def _show(bundles: Sequence[LoadedBundle]) -> None:
         for name in loaded.names:
             providers.setdefault(name, set()).add(loaded.namespace)
     visible[:] = bundles
-    for name in sorted(providers.keys() | _installed.keys()):
+    bundles_with_copies = [loaded for loaded in bundles if not loaded.choice.equal.isdisjoint(providers)]
+    for loaded in bundles_with_copies:
+        for name in loaded.choice.equal:
+            loaded.equal_copies.sources[name] = loaded.bundle.sources[name]
+            if (own := _own_module(name)) is not None:
+                loaded.equal_copies.modules[name] = own
+    for name in sorted(providers.keys() | _installed.keys() | _hidden.keys()):
+        own = _own_module(name)
         old, namespaces = _installed.pop(name, None), providers.get(name, set())
-        if sys.modules.get(name, old) is not old:
+        if own is not None and sys.modules.get(name) is own:
+            _hidden.pop(name, None)
+            if not namespaces:
+                continue
+            old = _hidden[name] = own
+        elif sys.modules.get(name, old) is not old:
             continue
-        new, *others = [namespace.modules.get(name) for namespace in namespaces] or [None]
+        if not namespaces and name in _hidden:
+            _restore(name, old)
+            continue
+        versions = [namespace.modules.get(name) for namespace in namespaces]
+        if namespaces:
+            versions += [it.equal_copies.modules.get(name) for it in bundles_with_copies if name in it.choice.equal]
+        new, *others = versions or [None]
         if any(other is None or other is not new for other in others):
             new = old if type(old) is _Dispatcher else _Dispatcher(name)
         _replace(name, old, new)
         for namespace in namespaces:
             _bind_submodule(namespace, name, new)
+
+
+def _restore(name: str, sent: Any) -> None:
+    """Puts the worker's own module back into `sys.modules`."""
+    own = _hidden.pop(name)
+    _replace(name, sent, own)
+    del _installed[name]
+    parent, _, child = name.rpartition(".")
+    # The package may itself have been hidden when that entry changed.
+    members = variables_of(_own_module(parent)) if parent else {}
+    if variables_of(members.get(child)).get("__name__") == name:
+        members[child] = own
+    if "__path__" in variables_of(own):
+        _bind_own_submodules(name, variables_of(own))
 
 
 def _bind_submodule(namespace: _Namespace, name: str, module: Any) -> None:

@@ -12,7 +12,7 @@ import os
 import sys
 from typing import Final, NamedTuple
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
 
 _INSTALLATION_SUFFIXES: Final = (".dist-info", ".egg-info", ".egg-link", ".pth")
 """A library may look for any other distribution when it is imported, so each one counts."""

@@ -21,6 +21,7 @@ DYNAMIC: Final = "<dynamic>"
 STRING: Final = "'"
 ATTRIBUTE: Final = "."
 WRITTEN: Final = "="
+ACCESS: Final = "["
 _IMPORT_FUNCTIONS: Final = ("import_module", "__import__")
 _IMPORT_NAME: Final = dis.opmap["IMPORT_NAME"]
 _PICKLE_START: Final = b"\x80\x05"
@@ -32,17 +33,28 @@ class Scanner:
     """Searches pickles for some top-level modules and their submodules.
 
     A reference is the name of a module, or of a member of one, or `package.*`. After a prefix, it is a `STRING` that a
-    dynamic import may use, or an `ATTRIBUTE` that a function in the pickle reads, or a name that is `WRITTEN` there.
+    dynamic import may use, or an `ATTRIBUTE` that a function in the pickle reads, or a name that is `WRITTEN` there,
+    or one of the function's `NameUses.accesses`.
     """
 
     def __init__(self, top_level_names: Iterable[str]) -> None:
         names = b"|".join(re.escape(name.encode()) for name in sorted({*top_level_names, *_IMPORT_FUNCTIONS}))
         # A short string is the opcode 0x8c, its length and its UTF-8. 0x94 memoizes it.
         self._string = re.compile(rb"\x8c.((?:%b)(?:\.[\w.\x80-\xff]+?)?)\x94" % names, re.DOTALL)
+        self._member = re.compile(self._string.pattern + rb"(?:\x8c.([\w.]+)\x94)?", re.DOTALL)
 
     def may_refer(self, pickled: Buffer) -> bool:
         """False if the pickle certainly has no reference. This is quick."""
         return self._string.search(pickled) is not None
+
+    def outline(self, pieces: Iterable[Buffer]) -> frozenset[tuple[bytes, bytes]]:
+        """The names of the modules in a serialized value, each with the string that follows it. This is quick, and
+        values with the same outline mostly have the same references."""
+        names: list[tuple[bytes, bytes]] = []
+        for piece in pieces:
+            if piece[:2] == _PICKLE_START:
+                names += self._member.findall(piece)
+        return frozenset(names)
 
     def scan(self, pieces: Iterable[Buffer]) -> set[str]:
         """The references of a serialized value, including those of the pickles in it."""
@@ -84,6 +96,10 @@ class _Recorder(pickle.Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         self._found.add(DYNAMIC if name in _IMPORT_FUNCTIONS else f"{module}.{name.partition('.')[0]}")
+        if (module, name) == ("builtins", "getattr"):
+            return functools.partial(_record_attribute, self._found)
+        if "." in name:
+            _record_attribute(self._found, None, name.rpartition(".")[2])
         if not module.startswith(("cloudpickle.", "starling._pickles")):
             return _Stub
         if name == "_builtin_type":
@@ -99,6 +115,13 @@ def _record_function(found: set[str], code: types.CodeType, variables: dict[str,
     found |= _function_imports(code, variables.get("__package__") or "")
     uses = uses_of(code)
     found.update((ATTRIBUTE + name for name in uses.attributes), (WRITTEN + name for name in uses.written))
+    found.update(ACCESS + access for access in uses.accesses)
+    return _Stub
+
+
+def _record_attribute(found: set[str], _: object, name: object) -> Any:
+    """A bound method is pickled as a call of `getattr`."""
+    found.add(f"{ATTRIBUTE}{name}")
     return _Stub
 
 

@@ -39,7 +39,7 @@ class SetUp:
         modules = self.modules
         usable = (modules.keys() & sources.keys()) - outdated
         while outdated:
-            outdated = {name for name in usable if _imports_any(name, sources[name], outdated)}
+            outdated = {name for name in usable if imports_any(name, sources[name], outdated)}
             usable -= outdated
         return {name: modules[name] for name in usable}
 
@@ -77,7 +77,8 @@ def lost_plugins(sender: str, sources: Mapping[str, Source]) -> dict[str, list[s
     return {it.plugin: names for it in others if it.plugin and (names := sorted(imported & it.modules.keys()))}
 
 
-def _imports_any(name: str, source: Source, others: set[str]) -> bool:
+def imports_any(name: str, source: Source, others: set[str]) -> bool:
+    """True if the module may import one of the others."""
     found = _imports_of(name, source)
     prefixes = tuple(f"{other}." for other in others)
     return references.DYNAMIC in found or any(f"{reference}.".startswith(prefixes) for reference in found)

@@ -4,6 +4,7 @@ A worker imports a module anew, so it has the values of that moment. It also rep
 have changed in them, provided that it imports those too.
 
 A *path* is the name of a variable, followed by that of an attribute if the value is a class or an instance of the user.
+For a small dict, it may be followed by a key in brackets.
 """
 
 from __future__ import annotations
@@ -21,19 +22,22 @@ import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
+from starling._code.name_uses import key_part
 
 Path: TypeAlias = tuple[str, ...]
 
-_ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes))
+ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes))
 _CONTAINERS: Final = (list, tuple, set, frozenset, bytearray, collections.deque)
-_RECORD_MODULES: Final = ("__main__", "argparse", "configparser", "types")
+RECORD_MODULES: Final = ("__main__", "argparse", "configparser", "types")
 """Besides the user's modules, those whose instances are no more than their attributes."""
-_VALUE_MODULES: Final = ("datetime", "decimal", "fractions", "pathlib", "re", "uuid")
+VALUE_MODULES: Final = ("datetime", "decimal", "fractions", "pathlib", "re", "uuid")
 _ITEMS_MAX: Final = 100_000
 _OBJECTS_MAX: Final = 2000
 """Of one variable, so many nested objects or cells of a data frame are hashed."""
 _DEPTH_MAX: Final = 12
+_KEYS_MAX: Final = 64
+"""The items of a dict of up to this size have paths of their own."""
 _IMPORT_SECONDS_MAX: Final = 0.5
 """After so much time in all, imports no longer hash the other modules."""
 
@@ -143,6 +147,31 @@ def find_changes(name: str, module: object, variables: Collection[str]) -> dict[
         return by_imports | dict.fromkeys(_baselines[name].compare(variables), frozenset())
 
 
+def hash_of(variables: Mapping[str, Any], name: str) -> int:
+    """Changes with the value of a variable. It is valid only in this process."""
+    return hash(tuple(_hash_variable(variables, name).items()))
+
+
+def hashes_of(variables: Mapping[str, Any], name: str) -> dict[Path, int]:
+    """Like :func:`hash_of`, for each path of the variable."""
+    return _hash_variable(variables, name)
+
+
+def was_empty(module: str, name: str) -> bool:
+    """True if this variable was an empty container after the import."""
+    hashes = _baselines[module].hashes.get(name)
+    empty_containers: list[object] = [{}, [], collections.OrderedDict()]
+    return any(hashes == _hash_variable({name: empty}, name) for empty in empty_containers)
+
+
+def has_key_paths(value: Any) -> bool:
+    return type(value) is dict and len(value) <= _KEYS_MAX and {str, int}.issuperset(map(type, list(value)))
+
+
+def paths_of(variables: Mapping[str, Any], name: str) -> list[Path]:
+    return sorted(_hash_variable(variables, name))
+
+
 def _hash_variable(variables: Mapping[str, Any], name: str) -> dict[Path, int]:
     # An import binds a submodule, and Python keeps its caches under special names.
     if issubclass(type(value := variables.get(name, sys)), types.ModuleType) or str(name).startswith("__"):
@@ -150,6 +179,10 @@ def _hash_variable(variables: Mapping[str, Any], name: str) -> dict[Path, int]:
     if type(value) is types.FunctionType:
         return {(name,): id(value)}
     budget = itertools.repeat(True, _OBJECTS_MAX)
+    if has_key_paths(value):
+        items = value.copy()
+        keys = {(name, key_part(key)): _hash(item, budget, 1) for key, item in items.items()}
+        return {(name,): hash(tuple(items)), **keys}  # type: ignore[dict-item]
     members = _attributes_of(value, includes_classes=True).items()
     attributes = {(name, attribute): _hash(member, budget, 1) for attribute, member in members}
     return {(name,): _hash_contents(value, budget, 0), **attributes}  # type: ignore[dict-item]
@@ -169,7 +202,7 @@ def _hash_contents(value: Any, budget: Iterator[bool], depth: int) -> int:
     """Leaves out the attributes. An object of a library, such as a logger or a connection, counts by its identity."""
     cls = type(value)
     try:
-        if cls in _ATOMS:
+        if cls in ATOMS:
             return hash((cls, value, value == -1 if cls is int or cls is float else None))
         if issubclass(cls, dict):
             return hash(tuple(_hash_items(it(value), budget, depth) for it in (dict.keys, dict.values)))
@@ -182,7 +215,7 @@ def _hash_contents(value: Any, budget: Iterator[bool], depth: int) -> int:
             _spend(budget, _ITEMS_MAX // 10)
             sample = value.iloc[:: value.size // _OBJECTS_MAX + 1]
             return hash((value.shape, repr([it.tolist() for it in (*sample.axes, sample.to_numpy())])))
-        if cls.__module__.partition(".")[0] in _VALUE_MODULES:
+        if cls.__module__.partition(".")[0] in VALUE_MODULES:
             return hash(repr(value))
         return hash(cls.__qualname__) if _has_plain_attributes(cls) and not issubclass(cls, type) else id(value)
     except Exception:
@@ -193,7 +226,7 @@ def _hash_contents(value: Any, budget: Iterator[bool], depth: int) -> int:
 def _hash_items(container: Collection[Any], budget: Iterator[bool], depth: int) -> int:
     items = tuple(itertools.islice(container, _ITEMS_MAX))
     classes = tuple(map(type, items))
-    if _ATOMS.issuperset(classes):
+    if ATOMS.issuperset(classes):
         _spend(budget, len(items))
         # -1 has the hash of -2.
         return hash((len(container), items, classes, items.count(-1) if int in classes or float in classes else 0))
@@ -206,15 +239,22 @@ def _spend(budget: Iterator[bool], items: int) -> None:
 
 
 def _has_plain_attributes(cls: type) -> bool:
-    return isinstance(name := cls.__module__, str) and (name in _baselines or name in _RECORD_MODULES)
+    return isinstance(name := cls.__module__, str) and (name in _baselines or name in RECORD_MODULES)
 
 
 def _attributes_of(value: Any, includes_classes: bool) -> dict[str, Any]:
-    """Those of an instance or a class of the user, without what `cached_property` and `enum` fill in on demand."""
+    """Those of an instance or a class of the user."""
+    if issubclass(type(value), type):
+        return plain_attributes(value) if includes_classes and _has_plain_attributes(value) else {}
+    return plain_attributes(value) if _has_plain_attributes(type(value)) else {}
+
+
+def plain_attributes(value: Any) -> dict[str, Any]:
+    """Those of an instance or a class, without what `cached_property` and `enum` fill in on demand."""
     cls = type(value)
     if issubclass(cls, type):
-        attributes = dict(vars(value)) if includes_classes and _has_plain_attributes(value) else {}
-    elif _has_plain_attributes(cls):
+        attributes = dict(vars(value))
+    else:
         members = {name: it for base in reversed(cls.__mro__[:-1]) for name, it in list(vars(base).items())}
         attributes = variables_of(value).copy()
         for name, member in members.items():
@@ -223,6 +263,4 @@ def _attributes_of(value: Any, includes_classes: bool) -> dict[str, Any]:
             elif type(member) is types.MemberDescriptorType:
                 with contextlib.suppress(AttributeError):
                     attributes[name] = member.__get__(value)
-    else:
-        return {}
     return {name: it for name, it in attributes.items() if not (str(name)[:1] == "_" == str(name)[-1:])}

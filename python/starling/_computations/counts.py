@@ -25,7 +25,7 @@ _FINALIZE_SUFFIX: Final = "-hlgfinalizecompute"
 _OTHER_FUNCTIONS: Final = "other functions"
 _CHORE_FUNCTIONS: Final = frozenset(
     (
-        *("find", "find_files", "fingerprint_file", "sample_file", "look_at", "objects_below"),
+        *("find", "find_files", "fingerprint_file", "inspect_file", "sample_file", "look_at", "objects_below"),
         *("hold_plan", "gather_metrics", "measure_partition", "sample_output"),
         *("create_markers", "find_removed_markers", "publish", "finish", "remove", "remove_files", "remove_objects"),
     )

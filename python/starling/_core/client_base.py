@@ -48,9 +48,15 @@ class ClientBase(event_loop.LoopOwner):
 
     @assignable_property
     def asynchronous(self) -> bool:
-        """True if methods return awaitables here: for an asynchronous client, and on the thread of :attr:`loop`."""
+        """True if methods return awaitables here: on the thread of :attr:`loop`, and for an asynchronous client.
+
+        While the loop of an asynchronous client runs, its methods block in threads that run no event loop."""
         thread = event_loop.this_thread
-        return (self._is_async or thread.runs_loop) and not thread.is_blocking
+        return (thread.runs_loop or (self._is_async and not self._is_beside_loop())) and not thread.is_blocking
+
+    def _is_beside_loop(self) -> bool:
+        """True in a thread without an event loop, while another thread runs that of this asynchronous client."""
+        return False
 
     @assignable_property
     def loop(self) -> Any:

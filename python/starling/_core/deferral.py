@@ -179,6 +179,7 @@ class Deferrals:
         tasks = [self._session.new_task(key) for key in keys]
         self._session.scopes.own(tasks)
         deferral = Deferral(tasks, held, is_optional, is_write)
+        submit = self._session.code.in_this_folder(submit)
         run = functools.partial(contextvars.copy_context().run, self._run, deferral, [submit])
         thread = threading.Thread(target=run, name="starling-deferral", daemon=True)
         with self._lock:
@@ -246,7 +247,8 @@ class Deferrals:
             if any(map(self.is_unsent, inputs)):
                 task: Task = self._session.new_task(key)
                 self._session.scopes.own([task])
-                self._add(task, _BufferedCall(list(inputs), in_this_computation(send), nbytes, is_write))
+                send = in_this_computation(self._session.code.in_this_folder(send))
+                self._add(task, _BufferedCall(list(inputs), send, nbytes, is_write))
                 self._buffered_bytes += nbytes
                 return task
         return send()

@@ -1,11 +1,11 @@
 """Tracks *finishing calls*: calls that are still running on workers, although their tasks are no longer needed.
 
-After an error, an interrupt or a cancellation, the cluster lets such calls finish instead of killing them. The client
-asks the cluster to list them only after an event that may have left some running. It delays a new task that has the
-same key as one of them, and warns if they hold up other work.
+After an error, an interrupt, a cancellation or a release, the cluster lets such calls finish instead of killing them.
+The client asks the cluster to list them only after an event that may have left some running. It delays a new task that
+has the same key as one of them, and warns if they hold up other work.
 
-A task is *marked* once the cluster has been told to let its running call finish when the task is released. A *gate* is
-a placeholder task that delays the tasks behind it. See "Unneeded calls" in `docs/internals/python.md`.
+A scheduler of protocol 15 lets a call finish only if its task, or a dependent, is *marked*. A *gate* is a placeholder
+task that delays the tasks behind it. See "Unneeded calls" in `docs/internals/python.md`.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ _REQUEST_SECONDS: Final = 8.0
 """The timeout for listing the calls. It keeps a submission from hanging, for example while a scheduler is elected."""
 _WARNING_SECONDS: Final = 2.0
 _TASKS_PER_MESSAGE_MAX: Final = 64 * 1024
+_DROPPED_KEYS_MAX: Final = 64 * 1024
 
 
 class FinishingCall(NamedTuple):
@@ -56,8 +57,6 @@ class FinishingCalls:
 
     def __init__(self, session: Session) -> None:
         self._session = weakref.proxy(session)
-        self.is_supported = False
-        """False if the `starling` program is too old to let calls finish. Such a program kills every released task."""
         self.may_follow_failure = False
         """True if a failed task may leave finishing calls.
 
@@ -65,6 +64,17 @@ class FinishingCalls:
         """
         self.may_exist = False
         """True if there may be finishing calls. While it is False, there is no need to ask the cluster."""
+        self.lists_other_jobs = False
+        """True if the `starling` program can list the calls of all clients."""
+        self.dropped_keys: set[Any] = set()
+        """The keys of the futures that were cancelled or dropped while they were pending.
+
+        Programs drop such futures all the time, so a submission asks the cluster only if it has one of these keys. A
+        key stays here, since a dependent may keep its task running, and may be dropped later.
+        """
+        self._drop_count = 0
+        # The value of `_drop_count` at the start of the last request that was answered.
+        self._listed_drop_count = 0
         self._is_outdated = False
         self._invalidation_count = 0
         self._calls: list[FinishingCall] = []
@@ -84,7 +94,7 @@ class FinishingCalls:
         This method takes no lock, so a finalizer may call it.
         """
         pending = [task for task in tasks if task.status == PENDING]
-        if not self.is_supported or not pending or self._session.is_over or self._session._is_forked:
+        if not pending or self._session.is_over or self._session._is_forked:
             return
         if self._session.deferrals.unsent:
             self._session.deferrals.let_calls_finish(pending)
@@ -98,19 +108,19 @@ class FinishingCalls:
     def mark_and_watch(self, tasks: Sequence[Task]) -> None:
         """Like :meth:`mark`, for tasks whose futures the user may drop at any time."""
         pending = [task for task in tasks if task.status == PENDING and task.serial not in self._marked]
-        if not self.is_supported or not pending:
+        if not pending:
             return
         self.mark(pending)
         for task in pending:
             self._marked[task.serial] = weakref.ref(task, functools.partial(self._on_collected, task.serial))
-        self._start_watcher()
+        self.start_watcher()
 
     def watch_writes(self, tasks: Iterable[Task]) -> None:
         """Watches the results of a graph that writes, since dropping a pending result may leave finishing calls."""
         for task in tasks:
             self._watched[task.serial] = weakref.ref(task, functools.partial(self._on_collected, task.serial))
             task.when_done(functools.partial(self._stop_watching, task.serial))
-        self._start_watcher()
+        self.start_watcher()
 
     def _stop_watching(self, serial: int) -> None:
         self._watched.pop(serial, None)
@@ -126,16 +136,34 @@ class FinishingCalls:
         self._watched.pop(serial, None)
         self._invalidate_cache()
 
+    def note_drop(self, key: Any) -> None:
+        """Records that a pending future was cancelled or dropped. It takes no lock, so a finalizer may call it."""
+        if len(self.dropped_keys) >= _DROPPED_KEYS_MAX:
+            self.dropped_keys = set()
+            self._invalidate_cache()
+        self.dropped_keys.add(key)
+        self._drop_count += 1
+        self.wake()
+
+    @property
+    def has_new_drops(self) -> bool:
+        """True if a pending future was cancelled or dropped since the cluster was last asked."""
+        return self._drop_count != self._listed_drop_count
+
+    def expect_keys(self, keys: Iterable[Any]) -> None:
+        """Precedes the submission of tasks with these keys. The list is outdated if a dropped future had one."""
+        if self.has_new_drops and not self.dropped_keys.isdisjoint(keys):
+            self._invalidate_cache()
+
     def note_release(self) -> None:
         """Invalidates the cached list. Call it after releasing marked tasks, or cancelling tasks that may write."""
-        if self.is_supported:
-            self._invalidate_cache()
-            self._start_watcher()
+        self._invalidate_cache()
+        self.start_watcher()
 
     def note_failure(self) -> Callable[[], None]:
         """Needs the session's lock. Returns a callback to run after unlocking."""
         self._invalidate_cache()
-        return self._start_watcher
+        return self.start_watcher
 
     def _invalidate_cache(self) -> None:
         self._invalidation_count += 1
@@ -153,10 +181,16 @@ class FinishingCalls:
             self.refresh()
         return bool(self._calls)
 
+    def has_any_of(self, keys: Sequence[Any]) -> bool:
+        """True if a finishing call has one of these keys."""
+        self.expect_keys(keys)
+        return self.may_exist and self.exist() and not self._keys.isdisjoint(map(task_keys.key_text, keys))
+
     def refresh(self) -> list[FinishingCall]:
         """Asks the cluster for the calls."""
         answer: list[dict[str, Any]] = []
         invalidations_before = self._invalidation_count
+        drops_before = self._drop_count
         try:
             # If the cluster is lost, the caller's next request fails.
             with contextlib.suppress(errors.StarlingError):
@@ -173,6 +207,7 @@ class FinishingCalls:
         has_calls = bool(calls)
         self._is_outdated = False
         self.may_exist = has_calls
+        self._listed_drop_count = drops_before
         if self._invalidation_count != invalidations_before:
             # A task was released or has failed during the request, so the answer may already be incomplete.
             self._invalidate_cache()
@@ -200,7 +235,7 @@ class FinishingCalls:
             return [ended]
 
         # The wait may rely on the watcher, and Ctrl-C may have prevented its start.
-        self._start_watcher()
+        self.start_watcher()
         gate: Task = self._session.deferrals.start([task_keys.HIDDEN], run, is_optional=False)[0]
         self._gates.add(gate)
         return gate
@@ -210,8 +245,6 @@ class FinishingCalls:
 
     def wait_for(self, is_awaited: Callable[[FinishingCall], bool]) -> None:
         """Blocks until the chosen calls have ended."""
-        if not self.is_supported:
-            return
         self.note_release()
         # No task depends on this gate. It only shows the watcher that work is waiting, so that the watcher warns.
         gate = self._session.new_task(task_keys.HIDDEN)
@@ -229,12 +262,12 @@ class FinishingCalls:
 
     def stop(self) -> None:
         """Kills the calls, without waiting for that."""
-        if self.is_supported:
-            self._session._connection.wait_until_written()
-            self._session.rpc("stop_calls")
+        self._session._connection.wait_until_written()
+        self._session.rpc("stop_calls")
 
-    def _start_watcher(self) -> None:
-        if self.is_supported and not self._has_watcher.locked():
+    def start_watcher(self) -> None:
+        """Starts the watcher unless it runs. A finalizer can only wake it."""
+        if not self._has_watcher.locked():
             thread = threading.Thread(target=self._watch, name="starling-finishing", daemon=True)
             # Starting a thread raises `RuntimeError` while the interpreter exits.
             with contextlib.suppress(RuntimeError):
@@ -253,7 +286,7 @@ class FinishingCalls:
 
     def _watch_until_none(self) -> None:
         waiting_since = time.monotonic()
-        while self.may_exist:
+        while self.may_exist or self.has_new_drops:
             time.sleep(_POLL_SECONDS)
             if self._session.is_over:
                 return
@@ -289,21 +322,29 @@ class FinishingCalls:
         return False
 
 
+def name_of_call(call: dict[str, Any]) -> str:
+    """The function's name in a process's description of its call, which is empty while that call holds the GIL."""
+    return str(call["function"] or "a function that holds the GIL")
+
+
 def _parse(entry: dict[str, Any]) -> FinishingCall:
     call = entry["call"]
-    # A process cannot describe its call while that call holds the GIL. The name is then empty.
-    function = call["function"] or "a function that holds the GIL"
+    function = name_of_call(call)
     may_write = not call["is_harmless_to_stop"] and not call.get("is_outside_writer")
     return FinishingCall(
         entry["index"], entry["number"], entry["worker"], function, call["keys"], call["has_resources"], may_write
     )
 
 
+def describe_calls(functions: Sequence[str]) -> str:
+    """For example "3 calls of export, load", from the function of each call."""
+    count = "1 call" if len(functions) == 1 else f"{len(functions)} calls"
+    return f"{count} of {', '.join(sorted(set(functions)))}"
+
+
 def _describe_wait(calls: list[FinishingCall]) -> str:
-    functions = ", ".join(sorted({call.function for call in calls}))
-    count = "1 call" if len(calls) == 1 else f"{len(calls)} calls"
+    described = describe_calls([call.function for call in calls])
     return (
-        f"work is waiting for {count} of {functions} to finish, which had begun before an error, an interrupt or a "
-        "cancellation: client.stop_unneeded_calls() kills such calls and keeps all results, but may leave files half "
-        "written"
+        f"work is waiting for {described} to finish, whose results are no longer needed: "
+        "client.stop_unneeded_calls() kills such calls and keeps all results, but may leave files half written"
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,9 +16,26 @@ if TYPE_CHECKING:
     from starling._resume.calls import ResumableCalls
 
 
+class PlanVersion(enum.IntEnum):
+    """Says which tasks a computation gets. A job keeps the version with which its journal began, so that it finds its
+    finished tasks after an upgrade. Journals store these numbers.
+
+    A change to the tasks of a job with a journal needs a new member, and applies only from that member on.
+    """
+
+    UNVERSIONED = 0
+    """For the journals of 0.5.0 and earlier, which have no version: the tasks of release 0.3.0."""
+    V1 = 1
+    """Since 0.6.0."""
+
+
+LATEST_PLAN: Final = max(PlanVersion)
+
+
 class JournalHooks:
     """These defaults apply without a journal, after its job has finished, and to what tasks submit."""
 
+    plan_version = LATEST_PLAN
     allows_deferral = True
     """False if futures need the fingerprints of their tasks at once."""
     allows_engine_writes = True
@@ -69,3 +87,8 @@ def of_program() -> JournalHooks:
     """The hooks of the program's client that has a journal, if there is one. It need not be the default."""
     clients = filter(None, (open_clients.default(), *open_clients.all_open()))
     return next((hooks for client in clients if (hooks := client._journal()) is not NO_JOURNAL), NO_JOURNAL)
+
+
+def has_plan(version: PlanVersion) -> bool:
+    """True unless the program resumes a job that began with an earlier version."""
+    return of_program().plan_version >= version

@@ -214,10 +214,18 @@ _CURRENT_CLIENT: Final = _CurrentClient()
 
 
 @atexit.register
-def _close_all() -> None:
+def close_all(is_chosen: Callable[[Client], bool] = lambda _: True) -> None:
+    """Closes the chosen clients when the program exits. First, while all clusters are still running, it waits for the
+    writing statements of all clients."""
     for client in list(_clients):
         if not client._session._is_forked:
-            client._session.deferrals.abandon_all()
-        if client._owned is not None and not client._session._is_forked:
             with event_loop.blocking():
+                client._statements.finish_at_exit()
+    for client in list(_clients):
+        if client._session._is_forked or not is_chosen(client):
+            continue
+        client._session.deferrals.abandon_all()
+        if client._owned is not None:
+            # Ctrl-C only ends the wait for running calls.
+            with event_loop.blocking(), contextlib.suppress(KeyboardInterrupt):
                 client.close()

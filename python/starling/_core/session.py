@@ -67,7 +67,7 @@ class Session(Channel):
         self.no_sql_reason: str | None = None
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.counts_tasks = False
-        """True if the other side keeps a tally for each computation. A node and an older companion do not."""
+        """True if the other side keeps a tally for each computation. A companion does, and a node does not."""
         self.computations: ComputationLog | None = None
         """Created by the first computation."""
         self.recent_calls: deque[tuple[Any, KeptCall]] = deque(maxlen=_RECENT_CALLS_MAX)
@@ -94,11 +94,14 @@ class Session(Channel):
     ) -> Task:
         """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. `save_request`
         asks the worker to save the result in a journal. The call waits for an unneeded one with its key."""
+        if is_listed and key in self.finishing.dropped_keys:
+            self.finishing.expect_keys([key])
         gate = self.finishing.gate_for(key) if self.finishing.may_exist and may_wait_for_key else None
         if gate is not None or (self.deferrals.unsent and self._has_placeholder(call[1])):
             return self._buffer_call(key, call, options, is_silent, is_listed, save_request, gate)
         pieces, inputs = self.prepare_call(key, call, options, save_request)
-        self.has_submitted = True
+        if not self.has_submitted:
+            self._note_first_submission()
         prefix = self._prefix(options, inputs)
         task = self.new_task(key)
         if self.scopes.by_thread:
@@ -113,6 +116,10 @@ class Session(Channel):
         if is_listed:
             self.name(key, task)
         return task
+
+    def _note_first_submission(self) -> None:
+        self.has_submitted = True
+        self.finishing.start_watcher()
 
     def submit_write(
         self, key: Any, call: PickledCall, options: bytes, is_silent: bool, request: bytes | None, gate: Task | None
@@ -220,7 +227,8 @@ class Session(Channel):
         """Submits many small calls in one frame. Each call is a single buffer: `head` followed by its tail."""
         if not keys:
             return []
-        self.has_submitted = True
+        if not self.has_submitted:
+            self._note_first_submission()
         prefix = self._prefix(options, inputs)
         numbers = list(itertools.islice(self._numbers, len(keys)))
         tasks = [Task(self, number, key) for number, key in zip(numbers, keys, strict=True)]
@@ -249,7 +257,7 @@ class Session(Channel):
         if not inputs:
             return prefix
         self.check_inputs(inputs)
-        self.finishing.may_follow_failure = self.finishing.is_supported
+        self.finishing.may_follow_failure = True
         if self.deferrals.unsent:
             self.deferrals.submit_now(inputs)  # type: ignore[arg-type]
         return prefix + wire.pack_numbers([dependency.number for dependency in inputs])
@@ -403,7 +411,9 @@ class Session(Channel):
             self._last_cancellation = next(self._numbers)
             for task in tasks:
                 self._connection.put(wire.CANCEL, task.number)
-                task._has_stale_completion |= task.status == PENDING
+                if task.status == PENDING:
+                    task._has_stale_completion = True
+                    self.finishing.note_drop(task.key)
                 if task.status == FINISHED:
                     self._cancelled_results.add(task)
                 if task.status != LOST:
@@ -437,6 +447,16 @@ class Session(Channel):
         failure = Failure(errors.CANCELLED, "the task was released, since its computation has ended: start that again")
         self._drop(tasks, failure, may_leave_calls)
 
+    def give_up_pending(self, text: str, cancels: bool) -> None:
+        """Releases all pending tasks of a client that is closing, and fails their futures with this message. With
+        `cancels`, neither `fire_and_forget` nor a dataset keeps them running."""
+        with self._lock:
+            tasks = [task for task in self._tasks() if task.status == PENDING]
+            if cancels:
+                for task in tasks:
+                    self._connection.put(wire.CANCEL, task.number)
+        self._drop(tasks, Failure(errors.CLUSTER_LOST, text))
+
     def _drop(self, tasks: Sequence[Task], failure: Failure, may_leave_calls: bool = False) -> None:
         callbacks: list[Callable[[], None]] = []
         with self._lock:
@@ -446,7 +466,7 @@ class Session(Channel):
                 self._by_number.pop(task.number, None)
                 while task._fetches:
                     task._fetches.popleft().arrive(None, failure)
-                callbacks += task._set_done(CANCELLED, None, failure)
+                callbacks += task._set_done(failure.status, None, failure)
         self.deferrals.abandon_released()
         if may_leave_calls:
             self.finishing.note_release()
@@ -457,6 +477,8 @@ class Session(Channel):
         """Reruns tasks that are done."""
         # The cluster does not know a write that was cancelled before it was sent.
         tasks = [task for task in tasks if not isinstance(task, Released) and task.number in self._by_number]
+        if self.finishing.has_new_drops:
+            self.finishing.note_release()
         if self.finishing.may_exist and self.finishing.exist():
             # The cluster might run an input again on one worker while another is still finishing it.
             repeated = set(self.rpc("dependencies", tasks=[task.number for task in tasks]))
@@ -491,8 +513,6 @@ class Session(Channel):
         self._prepare_cancellation(tasks)
         self.rpc("restart", timeout)
         self.code.note_restart()
-        if self.program_watch is not None:
-            self.program_watch.note_restart()
         failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
         with self._lock:
             callbacks = [callback for task in tasks for callback in task._set_done(CANCELLED, None, failure)]

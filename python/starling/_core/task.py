@@ -196,6 +196,9 @@ class Task:
         session = self._session
         if not session._is_forked and session._close_reason is None:
             session._connection.release(self.number)
+            # The inner tasks of a graph are not listed, and are always released while they are pending.
+            if self.status == PENDING and self.key in session._by_key:
+                session.finishing.note_drop(self.key)
         session._by_number.pop(self.number, None)
         session._collected_keys.append(self.key)
         for computation in self.computations:

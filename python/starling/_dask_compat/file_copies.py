@@ -1,22 +1,18 @@
-"""Detects that a local file has a different size on a worker than on the client that planned its read.
+"""Fails a read if a local file is shorter on a worker than on the client that planned the read.
 
 Each task that reads a local file carries the *planned size*, which the client saw, in a form that earlier releases
-ignore. A read of byte ranges or row groups fails if the worker's file is shorter.
-
-The worker reports any other difference to all clients. Only the client that planned the read shows a warning, and only
-if it runs on another machine than the worker. On the same machine both see the same file, which may simply have grown.
+ignore. A longer file is read as on Dask, since it may simply have grown.
 """
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import functools
 import os
 import sys
 from collections.abc import Callable
 from stat import S_ISREG
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from starling._dask_compat import patching
 
@@ -24,38 +20,10 @@ _SIZE: Final = "_starling_size"
 """The name under which the planned size is stored: as an attribute of fsspec's `OpenFile` or Dask's `FragmentWrapper`,
 or as a key in the dict that describes a part of a Parquet read."""
 _SIZED_PLAN: Final = "_starling_plan"
-_PLANNED_MAX: Final = 500_000
 
-_planned: Final[set[int]] = set()
-"""The hashes of the paths and sizes that this process has put into tasks. It is emptied when it is full."""
-send_to_clients: Callable[[Difference], object] | None = None
-"""Set in a process that may run tasks."""
 is_worker = False
-
-
-class Difference(NamedTuple):
-    path: str
-    planned_bytes: int
-    found_bytes: int
-    host: str
-    boot_id: str
-    """It tells machines of the same name apart."""
-
-    def describe(self, client_host: str) -> str:
-        return (
-            f"{self.path} has {self.found_bytes} bytes on {self.host}, and had {self.planned_bytes} on {client_host}: "
-            "unless it has grown meanwhile, the result is wrong, so copy the same file to all machines"
-        )
-
-    def warning_here(self) -> str | None:
-        """Returns the warning that this client should show.
-
-        Returns `None` if another client planned the read, or if the worker runs on this machine.
-        """
-        host = os.uname().nodename
-        if hash((self.path, self.planned_bytes)) not in _planned or (self.host, self.boot_id) == (host, _boot_id()):
-            return None
-        return self.describe(f"this client's machine {host}")
+may_have_own_copies = False
+"""True in a worker's process, unless it belongs to a local cluster."""
 
 
 @functools.cache
@@ -72,13 +40,6 @@ def install() -> None:
     patching.attach("fragment_size_check", _unpack_fragment)
 
 
-@functools.cache
-def _boot_id() -> str:
-    with contextlib.suppress(OSError), open("/proc/sys/kernel/random/boot_id") as file:
-        return file.read().strip()
-    return ""
-
-
 def _size_of(path: object) -> int | None:
     """Returns the size of a regular file, or else `None`. A missing file is left for the actual read to report."""
     try:
@@ -88,43 +49,32 @@ def _size_of(path: object) -> int | None:
     return stat.st_size if stat is not None and S_ISREG(stat.st_mode) else None
 
 
-def _note_planned(path: str, size: int | None) -> int | None:
-    if size is not None:
-        if len(_planned) >= _PLANNED_MAX:
-            _planned.clear()
-        _planned.add(hash((path, size)))
-    return size
-
-
-def _is_local(filesystem: Any) -> bool:
+def is_local(filesystem: Any) -> bool:
     """True for the `LocalFileSystem` of fsspec or PyArrow, but not for subclasses, whose files may not be local."""
     kind = type(filesystem)
     if kind.__name__ == "ArrowFSWrapper":
-        return _is_local(filesystem.fs)
+        return is_local(filesystem.fs)
     return kind.__name__ == "LocalFileSystem" and kind.__module__.startswith(("fsspec.", "pyarrow."))
 
 
 def _check(path: str, planned: int | None, *, is_part: bool) -> None:
     """`is_part` is true if the task reads a byte range or row groups, which were chosen for the planned size."""
     found = None if planned is None else _size_of(path)
-    if planned is None or found is None or found == planned:
+    if planned is None or found is None or found >= planned:
         return
-    host = os.uname().nodename
-    if is_part and found < planned:
+    # Otherwise the program's own file was replaced, and reading all of it gives the right answer.
+    if is_part or may_have_own_copies:
         raise OSError(
-            f"{path} has only {found} bytes on {host}, and its read was planned for {planned}: copy the same file to "
-            "all machines, or read it again if it has changed"
+            f"{path} has only {found} bytes on {os.uname().nodename}, and its read was planned for {planned}: copy the "
+            "same file to all machines, or read it again if it has changed"
         )
-    if is_worker and send_to_clients is not None:
-        # Every task reports the difference again, since the tasks that read this file may belong to different clients.
-        send_to_clients(Difference(path, planned, found, host, _boot_id()))
 
 
 # Text and bytes, which Dask reads through fsspec's `OpenFile`.
 
 
 def _measure(file: Any) -> None:
-    is_read = set(file.mode) <= set("rbt") and _is_local(file.fs)
+    is_read = set(file.mode) <= set("rbt") and is_local(file.fs)
     vars(file)[_SIZE] = _size_of(file.path) if is_read else None
 
 
@@ -140,7 +90,7 @@ def _pickle_open_file(original: Callable[[Any], tuple[Any, ...]], file: Any) -> 
         # The `OpenFile` has no size yet if it was created in a task, or before the first client installed the patches.
         _measure(file)
     reduced = original(file)
-    size = _note_planned(file.path, vars(file)[_SIZE])
+    size = vars(file)[_SIZE]
     # The third item of a `__reduce__` tuple is the object's state. The size goes there, unless that item is in use.
     if size is None or len(reduced) > 2:
         return reduced
@@ -216,7 +166,7 @@ def _with_sizes(dataset: _Dataset) -> dict[str, Any]:
 
     Dask's own plan must stay unchanged, since the name (the token) of the read depends on it.
     """
-    if dataset.plan["empty"] or not _is_local(dataset.info["fs"]):
+    if dataset.plan["empty"] or not is_local(dataset.info["fs"]):
         return dataset.plan
     size_of = functools.cache(_size_of)
 
@@ -226,7 +176,7 @@ def _with_sizes(dataset: _Dataset) -> dict[str, Any]:
         if not _has_file_path(part):
             return part
         path = part["piece"][0]
-        return {**part, _SIZE: _note_planned(path, size_of(path))}
+        return {**part, _SIZE: size_of(path)}
 
     return {**dataset.plan, "parts": with_size(list(dataset.plan["parts"]))}
 
@@ -238,7 +188,7 @@ def without_size(part: dict[str, Any]) -> dict[str, Any]:
 
 def check_parquet_parts(filesystem: Any, parts: Any) -> None:
     """Checks the sizes of the files that one task reads. `parts` is a single part or a list of parts."""
-    if _is_local(filesystem):
+    if is_local(filesystem):
         for part in filter(_has_file_path, parts if isinstance(parts, list) else [parts]):
             piece = part["piece"]
             path = piece[0]
@@ -254,9 +204,9 @@ def _read_parquet_parts(original: Callable[[Any, Any], Any], reader: Any, part: 
 def _pickle_fragment(original: Callable[[Any], tuple[Any, ...]], wrapper: Any) -> tuple[Any, ...]:
     """For `filesystem="arrow"`, whose tasks read whole files."""
     reduced = original(wrapper)
-    if _SIZE not in vars(wrapper) and _is_local(wrapper._filesystem):
+    if _SIZE not in vars(wrapper) and is_local(wrapper._filesystem):
         path = wrapper._fragment_packed[1]
-        vars(wrapper)[_SIZE] = _note_planned(path, _size_of(path))
+        vars(wrapper)[_SIZE] = _size_of(path)
     size = vars(wrapper).get(_SIZE)
     # As in `_pickle_open_file`, the size travels as the object's state.
     if size is None or len(reduced) > 2:

@@ -86,6 +86,7 @@ class CsvRead(NamedTuple):
     """The arguments of a `read_csv`."""
 
     blocks: list[CsvBlock]
+    blocksize: int | None
     reader: Any
     options: dict[str, Any]
     header: bytes
@@ -125,6 +126,7 @@ def csv_read_of(function: Any, calls: Iterable[tuple[Any, ...]]) -> CsvRead:
                 CsvBlock(task.args[0], task.args[1], task.args[2], part[1], part[2], (task, part))
                 for task, part in calls
             ],
+            blocksize=keywords.get("blocksize"),
             reader=keywords["reader"],
             options=keywords["kwargs"],
             header=keywords["header"],

@@ -6,10 +6,10 @@ The functions raise `InternalsChanged` for an unknown structure.
 from __future__ import annotations
 
 import copy
-import sys
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from starling._dask_compat import file_copies
 from starling._dask_compat.expressions import import_private, selected_partitions
 from starling._dask_compat.frames import _reading
 from starling._protocol.portable_functions import PortableFunction
@@ -54,9 +54,7 @@ def fsspec_parts(read: Any) -> list[Any]:
 @PortableFunction
 def read_tables(reader: Any, part: Any) -> list[Any]:
     """The Arrow tables from which `reader(part)` builds its frame, after any filters. They may have more columns."""
-    # A worker of an earlier release lacks this module.
-    if file_copies := sys.modules.get("starling._dask_compat.file_copies"):
-        file_copies.check_parquet_parts(reader.fs, part)
+    file_copies.check_parquet_parts(reader.fs, part)
     tables = []
     for item in part if isinstance(part, list) else [part]:
         options = {"schema": None, "filters": None, "partitions": (), **reader.common_kwargs, **item.get("kwargs", {})}

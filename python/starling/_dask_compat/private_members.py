@@ -33,6 +33,12 @@ def numpy_c_api() -> object:
     return (modules.get("numpy._core._multiarray_umath") or modules["numpy.core._multiarray_umath"])._ARRAY_API
 
 
+def numpy_file_openers() -> dict[str | None, Any]:
+    """The functions with which `savetxt` opens files, by extension. `None` has `open`. Empty without NumPy."""
+    table = getattr(sys.modules.get("numpy.lib._datasource"), "_file_openers", None)
+    return getattr(table, "_file_openers", {})
+
+
 def running_asyncio_loop() -> object:
     """The event loop that runs on this thread, or `None`."""
     import asyncio

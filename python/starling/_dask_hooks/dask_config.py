@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling import errors
 from starling._core import open_clients
 from starling._dask_compat import csv_rows, file_copies, held_files, import_hooks, patching, releases, remote_netcdf
+from starling._dask_compat.result_order import optimize_in_order
 from starling._dask_hooks import (
     allocations,
     chunk_offsets,
@@ -62,6 +63,7 @@ def install_patches() -> None:
     patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)
     patching.attach_all(memory_stores.WRAPPERS | persisted_arguments.WRAPPERS)
     patching.attach_all(chunk_offsets.WRAPPERS | overwrites.WRAPPERS, lambda: open_clients.are_open)
+    patching.attach_all({"optimize": optimize_in_order}, lambda: open_clients.are_open)
     # With `processes=False`, tasks run in this process.
     patching.attach_all(csv_rows.WRAPPERS, lambda: open_clients.are_open)
     file_copies.install()

@@ -17,11 +17,9 @@ from starling import _fallbacks, errors
 from starling._core.durations import deadline
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
-from starling._dask_compat import file_copies
 from starling._protocol import event_format
 from starling._protocol.bundle_format import NOTICE_TOPIC
 from starling._protocol.call_format import StandIn
-from starling._protocol.error_format import CONTROL_ESCAPES
 
 Event: TypeAlias = tuple[float, Any]
 """A Unix timestamp and a message."""
@@ -274,10 +272,6 @@ def _warn(event: Event) -> None:
     if StandIn.is_used and isinstance(event[1], dict) and "message" not in event[1]:
         raise TypeError("this event is not a warning: give a string, or a dict with a `message`")
     call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
-    if "file_copy" in call:
-        if (message := file_copies.Difference(*call["file_copy"]).warning_here()) is None:
-            return
-        call = {**call, "message": message.translate(CONTROL_ESCAPES)}
     if isinstance(call.get("once"), str):
         if call["once"] in _fallbacks.warned_subjects:
             return

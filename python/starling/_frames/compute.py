@@ -17,6 +17,7 @@ import dask.core
 from starling import _fallbacks
 from starling._computations.entry_points import earlier_stage
 from starling._core import event_loop, task_context
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat.expressions import (
     ExprSequence,
     FinalizeCompute,
@@ -35,13 +36,14 @@ from starling._frames.explain.summary import summarize
 from starling._frames.expressions import Expr, in_one_partition, is_expr, operation_of, walk, without_gathering
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.feeding import may_feed, may_feed_filters
-from starling._frames.plan.nodes import Plan, PlanRequest
+from starling._frames.plan.nodes import HeldPartitions, Plan, PlanRequest
 from starling._frames.plan.outcomes import FinishedPlan, TasksReason, UseTasks
+from starling._frames.run import held_partitions
 from starling._frames.run.execution import run_once
 from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
 from starling._frames.run.loop import logger, make_plan, run_loop
-from starling._frames.settings import engine_status, has_journal
+from starling._frames.settings import engine_status
 from starling._frames.tasks.file_inspection import FileInspector
 from starling._frames.write.writing import ReadError
 from starling._graph.deferred_tasks import can_defer
@@ -96,20 +98,31 @@ def _compute_anew(
     written_frames = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
     if settings.mode is Mode.COMPARE and written_frames:
         rewrite(client, list(map(new_collection, written_frames)), options, is_persisted=True)
-    costs, is_optimistic = _cost_model(roots), settings.mode is Mode.ON
-    request = PlanRequest(roots, costs, is_result=True, is_optimistic=is_optimistic, inspector=FileInspector(client))
+    is_default = settings.mode is Mode.ON
+    request = PlanRequest(
+        roots,
+        _cost_model(roots),
+        is_result=True,
+        held=HeldPartitions() if is_default else None,
+        is_optimistic=is_default,
+        inspector=FileInspector(client),
+    )
     results = []
     splitting = _fallbacks.Attempt(_SPLITTING)
     for plan in _split_writes(request, options, splitting):
-        remainder = _run(client, plan, settings, options)
-        if isinstance(remainder, Remainder):
-            results += remainder.compute(client, options)
-            if settings.mode is Mode.COMPARE and not written_frames:
-                from starling._frames.run.compare import difference
+        held = plan.request.held or HeldPartitions()
+        try:
+            remainder = _run(client, plan, settings, options)
+            if not isinstance(remainder, Remainder):
+                results += compute_with_tasks(held.remainder or plan.original_roots)
+                continue
+        finally:
+            held.release()
+        results += remainder.compute(client, options)
+        if settings.mode is Mode.COMPARE and not written_frames:
+            from starling._frames.run.compare import difference
 
-                _compare(difference, results, compute_with_tasks(roots), roots)
-        else:
-            results += compute_with_tasks(plan.original_roots)
+            _compare(difference, results, compute_with_tasks(roots), roots)
     splitting.report_failure()
     return results
 
@@ -185,7 +198,7 @@ def optimize_for_tasks(roots: list[Expr]) -> tuple[Expr, list[Any]]:
     settings = read_settings()
     has_head = any(operation_of(root) == "Head" for root in roots)
     may_shorten = has_head and settings.mode is Mode.ON and not Switch.SHORTEN_HEAD_READS.is_off()
-    if may_shorten and not engine_status() and not has_journal():
+    if may_shorten and not engine_status() and has_plan(PlanVersion.V1):
         with _fallbacks.optional("the short reads of head"):
             from starling._frames.head_reads import shorten_reads
 
@@ -286,6 +299,8 @@ def _run(
         nonlocal has_run
         if obstacle := _find_obstacle(options):
             return UseTasks(plan, TasksReason.OPTIONS, obstacle)
+        if obstacle := held_partitions.find_obstacle(client, plan):
+            return UseTasks(plan, TasksReason.FINDING, obstacle)
         if has_run:
             client._session.finishing.wait_for_own()
         has_run = not is_deferred
@@ -328,7 +343,7 @@ def _report_failure(plan: Plan, error: Exception, settings: NativeSettings) -> N
     logger.info("Python's tasks take over, since the engine failed: %s", error)
     if isinstance(error, InternalsChanged):
         fallback.warn_changed([str(error)])
-    # Dask's own `meta` is often wrong. A program notices that only if its functions run again.
+    # Dask's own `meta` is often wrong. Only that of its own functions concerns a program.
     elif not (classify(error).kind is FailureKind.META_MISMATCH and plan.is_repeatable()):
         fallback.warn_failed(error)
     # The traceback leads to the frames that hold the outcome. That cycle would keep the program's variables alive.

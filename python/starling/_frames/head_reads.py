@@ -19,6 +19,7 @@ from starling._dask_compat.frames import ArrowDatasetEngine, CsvRead, csv_read_o
 from starling._dask_compat.nested_calls import find_calls, replace_calls
 from starling._dask_compat.parquet_reads import is_parquet_function, path_of_part
 from starling._frames.checks.self_checks import find_signature_change
+from starling._frames.csv_blocks import block_arguments
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, substitute, walk
 from starling._frames.run.loop import logger
@@ -139,7 +140,7 @@ def _shorten_csv(call: Task, count: int, nbytes_min: int) -> Task:
     count = max(count, len(read.sample))
     require(count * len(read.sample.columns) <= _CSV_FIELDS_MAX, "this number of rows")
     parse = functools.partial(first_rows.parse_first_rows, read.reader, count, _inferred_dtypes(read, columns))
-    block_task, part = block.arguments
+    ((block_task, part),) = block_arguments(read)
     whole_block = functools.partial(block_task.func, *block_task.args)
     return Task(call.key, first_rows.read_csv_rows, read.function, parse, block.file, whole_block, part, columns)
 

@@ -51,6 +51,9 @@ _TASK_HOOKS: Final = (
     ("reduction_meta", "task_faults.grouping_meta"),
     ("median_partitions", "task_faults.median_partitions"),
     ("sort_divisions", "sort_divisions.calculate_divisions"),
+    ("optimize_stages", "read_fusion.optimize"),
+    ("fuse_files", "read_fusion.fuse_files"),
+    ("fuse_arrow_files", "read_fusion.fuse_files"),
 )
 """Patches of Dask's expressions, each with its wrapper in `_frames`, which make tasks agree with the engine."""
 
@@ -110,6 +113,8 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("frame_to_csv", _to_csv)
     for key, wrapper in _TASK_HOOKS:
         patching.attach_while(_adjusts_tasks, key, f"_frames.{wrapper}")
+    patching.attach_while(lambda: open_clients.are_open, "json_keys", "_frames.json_keys.order_keys")
+    patching.attach_all({"csv_sample": _read_csv}, lambda: open_clients.are_open)
     patching.modify("quantile_seed", _attach_seed)
     patching.attach("lower_set_index", keep_divisions)
     patching.attach_while(
@@ -119,6 +124,12 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach_all({"pandas_divisions": _pandas_divisions}, lambda: open_clients.are_open and _is_engine_enabled())
     for key in ("blockwise_meta", "assign_meta", "reduction_meta"):
         patching.attach(key, _shared_meta)
+
+
+def _read_csv(read_pandas: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    from starling._frames.csv_blocks import read_with_whole_sample
+
+    return read_with_whole_sample(read_pandas, *args, **options)
 
 
 def _shared_meta(by_dask: Callable[[Any], Any], expression: Any) -> Any:

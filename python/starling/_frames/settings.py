@@ -13,8 +13,8 @@ OLDEST_VERSIONS: Final = {"dask": (2025, 4), "pandas": (2, 2)}
 
 
 def has_journal() -> bool:
-    """A job with a journal keeps the tasks that release 0.3.0 gives it, so that it finds the finished ones after an
-    upgrade."""
+    """A job with a journal does without the optimizations whose tasks differ from run to run, since it would not find
+    the finished ones. Any other optimization asks `journal_hooks.has_plan`."""
     return journal_hooks.of_program() is not journal_hooks.NO_JOURNAL
 
 

@@ -14,6 +14,7 @@ import pandas as pd
 from pandas.api.types import is_object_dtype
 from toolz import compose_left  # type: ignore[import-untyped]
 
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat.expressions import (
     Blockwise,
     Chunk,
@@ -28,7 +29,6 @@ from starling._dask_compat.frames import concat_partitions
 from starling._frames.checks.self_checks import find_change, find_signature_change
 from starling._frames.dtypes import INT64, Dtype, has_unknown_categories, index_dtypes, is_narrow_integer, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of, walk
-from starling._frames.settings import has_journal
 from starling._protocol.portable_functions import PortableFunction
 
 _STABLE: Final = {"kind": "stable"}
@@ -155,7 +155,7 @@ def has_sortable_keys(expr: Expr) -> bool:
 
 def _may_be_supported(dtype: Dtype) -> bool:
     if is_object_dtype(dtype):
-        return not has_journal()
+        return has_plan(PlanVersion.V1)
     return bool(kind_of(dtype)) or has_unknown_categories(dtype)
 
 

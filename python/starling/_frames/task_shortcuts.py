@@ -13,12 +13,12 @@ import pandas as pd
 from dask.utils import M, apply
 
 from starling import _fallbacks
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat import frames
 from starling._dask_compat.expressions import DecomposableAggregation, ToDatetime, is_missing
 from starling._dask_compat.fused_tasks import replace_steps, with_call
 from starling._dask_compat.graphs import Graph, Lowered, Task
 from starling._frames.checks.self_checks import probing
-from starling._frames.settings import has_journal
 from starling._frames.tasks import shortcuts
 from starling._frames.tasks.time_parser import parse_times
 from starling._settings.native import Mode, read_settings
@@ -33,7 +33,9 @@ _VARIANCES_MIN: Final = 4
 
 def take_shortcuts(lowered: Lowered) -> Graph:
     """A lowering pass. With `compare`, Dask's tasks stay the reference."""
-    if lowered.expression is None or read_settings().mode not in (Mode.ON, Mode.REQUIRE) or has_journal():
+    if lowered.expression is None or read_settings().mode not in (Mode.ON, Mode.REQUIRE):
+        return lowered.graph
+    if not has_plan(PlanVersion.V1):
         return lowered.graph
     return replace_steps(lowered.graph, lambda function: id(function) in _CANDIDATES, _replace_tasks)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starling._dask_compat.fused_tasks import last_step
 from starling._dask_compat.graphs import GraphNode, Task
-from starling._declines import OBSERVED_BY_JOURNAL, OLDER_NODE, note_decline
+from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.splitting import selection_of
 from starling._graph.target import TargetCluster
@@ -26,10 +26,8 @@ def mark_partitions(graph: TaskGraph, target: TargetCluster) -> None:
     for key, node in graph.nodes.items():
         if _is_block(key, node) and key[0] in layers and key not in skipped and selection_of(node) is None:
             marked[key] = Task(node.key, mark_intermediate, node)
-    if marked and target.speaks_v13():
+    if marked:
         graph.nodes = {**graph.nodes, **marked}
-    elif marked:
-        note_decline(OLDER_NODE)
 
 
 def _is_block(key: Key, node: GraphNode) -> bool:

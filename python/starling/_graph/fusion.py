@@ -20,7 +20,7 @@ from dask import config
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._dask_compat.joins import Join
 from starling._dask_compat.lazy_tasks import BatchTask
-from starling._declines import OLDER_NODE, note_decline
+from starling._declines import note_decline
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
 from starling._graph.step_facts import StepFacts
 from starling._graph.target import TargetCluster
@@ -51,10 +51,6 @@ def _find_fusible(graph: TaskGraph, target: TargetCluster) -> tuple[set[Any], di
         return set(), {}
     if not is_fusion_active():
         note_decline("optimization.fuse.active is false")
-        return set(), {}
-    has_limits = any(graph.options.get(it) or graph.annotations.get(it) for it in ("retries", "task_timeout"))
-    if has_limits and not target.counts_steps():
-        note_decline(OLDER_NODE)
         return set(), {}
     blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, TASK_CLASSES)}
     if not (graph.annotations or graph.actors):

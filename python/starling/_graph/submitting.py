@@ -46,6 +46,7 @@ def _send_steps(
     """Returns the task of each wanted key. `submitted` gets the task of each step's output."""
     session = target.session
     session.code.refresh()
+    session.finishing.expect_keys(graph.wanted)
     scattered: list[Output] = []
     templates: list[Output] = []
     writes = _WriteSender(session) if graph.writes else None

@@ -11,7 +11,6 @@ from starling import _os
 from starling._core.client_base import ClientBase
 from starling._core.rpc_request import RpcRequest
 from starling._protocol import wire
-from starling.errors import StarlingError
 
 UNGUARDED_BYTES: Final = 128 * 1024 * 1024
 """A worker never kills processes that use less than this."""
@@ -71,21 +70,6 @@ class TargetCluster:
             return _os.memory_limit() if self._may_share_memory(()) else cluster._memory_per_worker or math.inf
         workers = self.session.rpc_in_slot("workers")
         return min(self.task_memory_limits(workers), default=math.inf) if workers else 0
-
-    def counts_steps(self) -> bool:
-        """False while any node would apply a timeout or retries to a fused task as a whole."""
-        return self._confirms("counts_steps")
-
-    def speaks_v13(self) -> bool:
-        """False while any node has an earlier protocol, whose workers cannot load the pickle forms of this one."""
-        return self._confirms("speaks_v13")
-
-    def _confirms(self, question: str) -> bool:
-        try:
-            return bool(RpcRequest(self.session, question, {}).send_and_wait(flags=None))
-        except StarlingError:
-            # If the cluster is lost, the submission raises that again.
-            return False
 
     def best_order(self, ends: bytes, inputs: bytes) -> Sequence[int]:
         """The task numbers in the execution order that the Rust core chooses. Empty if it has no preference.

@@ -1,4 +1,4 @@
-"""A bundle: the user's modules that a call needs, and the environment in which it runs."""
+"""A bundle: the user's modules that a call needs, and the environment and the folder in which it runs."""
 
 from __future__ import annotations
 
@@ -45,19 +45,73 @@ class Environment(NamedTuple):
     files: tuple[tuple[str, str], ...]
 
 
-class Bundle:
-    """It is immutable. Its encoding is a header with a hash, which is its `digest`, and then compressed JSON."""
+class Folder(NamedTuple):
+    """The working directory of a program that has a local cluster. Only that cluster's processes enter it."""
 
-    def __init__(self, sender: str, sources: Mapping[str, Source], environment: Environment | None) -> None:
+    program_id: str
+    serial: int
+    """The number of times that the program has moved."""
+    path: str
+    """An empty string if the directory has been deleted."""
+    imports: tuple[tuple[str, str], ...] = ()
+    """The modules that the program has imported since it left the cluster's first directory, each with its own."""
+
+
+class ExpectedVariable(NamedTuple):
+    """A variable that a call reads, and whose value in the client may not be that of a new import."""
+
+    module: str
+    path: tuple[str, ...]
+    digest: str
+    advice: str
+    """For the error, if the worker has another value."""
+
+
+class Details(NamedTuple):
+    """The part of a bundle that 0.5.0 ignores."""
+
+    folder: Folder | None = None
+    variables: tuple[ExpectedVariable, ...] = ()
+    packages: tuple[str, ...] = ()
+    """If there are `variables`: the top-level names of the user's modules."""
+    checksums: tuple[tuple[str, int], ...] = ()
+    """The name and the checksum of each module that the call needs, if they are too large to send."""
+    references: tuple[str, ...] = ()
+    """In the bundle of a value: the references of its pickle, which count for each call that takes the value."""
+
+    @classmethod
+    def decode(cls, text: bytes) -> Details:
+        folder, variables, packages, checksums, references, *_ = json.loads(text)
+        return cls(
+            None if folder is None else Folder(*folder[:3])._replace(imports=tuple(map(tuple, folder[3]))),
+            tuple(ExpectedVariable(module, tuple(path), digest, advice) for module, path, digest, advice in variables),
+            tuple(packages),
+            tuple((name, checksum) for name, checksum in checksums),
+            tuple(references),
+        )
+
+
+NO_DETAILS: Final = Details()
+
+
+class Bundle:
+    """It is immutable. Its encoding is a header with a hash, which is its `digest`, and then compressed JSON. Any
+    details follow as plain JSON, where `zlib.decompress` does not look."""
+
+    def __init__(
+        self, sender: str, sources: Mapping[str, Source], environment: Environment | None, details: Details = NO_DETAILS
+    ) -> None:
         self.sender = sender
         """Identifies the client in notices. After a reload, a slash and a new tag follow its id."""
-        self.sources, self.environment = sources, environment
+        self.sources, self.environment, self.details = sources, environment, details
 
     @functools.cached_property
     def encoded(self) -> bytes:
         files = self.environment and self.environment.files
         text = json.dumps([self.sender, self.sources, files], sort_keys=True).encode()
-        return _MAGIC + hashlib.blake2b(text, digest_size=_HASH_BYTES).digest() + zlib.compress(text)
+        details = b"" if self.details == NO_DETAILS else json.dumps(self.details).encode()
+        digest = hashlib.blake2b(text + details, digest_size=_HASH_BYTES).digest()
+        return _MAGIC + digest + zlib.compress(text) + details
 
     @functools.cached_property
     def digest(self) -> bytes:
@@ -65,9 +119,11 @@ class Bundle:
 
     @classmethod
     def decode(cls, encoded: Buffer) -> Bundle:
-        sender, sources, files = json.loads(zlib.decompress(encoded[DIGEST_BYTES:]))
+        decompressor = zlib.decompressobj()
+        sender, sources, files = json.loads(decompressor.decompress(encoded[DIGEST_BYTES:]))
         environment = None if files is None else Environment(tuple((name, text) for name, text in files))
-        bundle = cls(sender, {name: Source(*source) for name, source in sources.items()}, environment)
+        details = Details.decode(decompressor.unused_data) if decompressor.unused_data else NO_DETAILS
+        bundle = cls(sender, {name: Source(*source) for name, source in sources.items()}, environment, details)
         bundle.encoded = bytes(encoded)
         return bundle
 

@@ -11,6 +11,7 @@ import dataclasses
 import io
 import pickle
 import reprlib
+import sys
 import types
 from typing import Any, AnyStr, Final, NamedTuple
 
@@ -87,9 +88,25 @@ class _BoundedBuffer(io.BytesIO):
         return super().write(data.raw() if isinstance(data, pickle.PickleBuffer) else data)
 
 
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Names an exception class that only pretends to be built in, as those of `pytest.fail` and `pytest.skip` do.
+    cloudpickle would send a copy of the class, which no `except` clause of the client catches."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, type) and issubclass(value, BaseException) and value.__module__ == "builtins":
+            name = value.__name__
+            # Such a class is usually defined beside its base class.
+            for module in (base.__module__ for base in value.__mro__ if base.__module__ != "builtins"):
+                if getattr(sys.modules.get(module), name, None) is value:
+                    import pkgutil
+
+                    return pkgutil.resolve_name, (f"{module}:{name}",)
+        return super().reducer_override(value)
+
+
 def _dumps_within(value: object, max_bytes: int) -> bytes:
     buffer = _BoundedBuffer(max_bytes)
-    cloudpickle.dump(value, buffer, protocol=5)
+    _Pickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 

@@ -50,6 +50,7 @@ ANSWER: Final = 11
 VALUES: Final = 14
 # From a node to a slot.
 INPUT: Final = 16
+SET_UP: Final = 52
 RUN: Final = 17
 AHEAD: Final = 18
 PREFETCH: Final = 24
@@ -89,6 +90,10 @@ FOR_STORE: Final = 64
 """Beside `SECEDES`: the task waits for an object store, and takes turns with the other tasks of its process."""
 OUTDATED_FORK: Final = 128
 """The RETURN and RAISED flag with which a forked process asks to be replaced, unless it has run a task."""
+NOT_REPEATED: Final = 256
+"""The RETURN flag of a call of `Client.run` that other processes must not repeat."""
+NO_DEPENDENTS: Final = 512
+"""The RETURN flag of a call of `Client.run` that has set nothing up, so that tasks run even if a repetition fails."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size

@@ -99,6 +99,7 @@ class ResumableCalls:
         "_kwargs",
         "_pickled_function",
         "_priority",
+        "_salt",
         "_session",
     )
 
@@ -119,7 +120,8 @@ class ResumableCalls:
         self._is_pure = is_pure
         self._hasher: Hasher | None = None
 
-        cache_key = (function.head, is_pure, session.code.reloads)
+        self._salt = job.fingerprint_salt(session.code)
+        cache_key = (function.head, is_pure, self._salt)
         hashed = None if kwargs else job.functions.get(cache_key)
         self._has_sample = hashed is not None and not job.hits.wants_sample(function.name)
         """True once no further call of this submission needs to be compared with the previous run."""
@@ -143,7 +145,7 @@ class ResumableCalls:
         encoded = hasher.encode([self._func], facts)
         encoded += hasher.encode(self._kwargs.items(), facts)
         return HashedFunction(
-            prefix=digest(b"%b%d%b" % (encoded, self._is_pure, self._session.code.reloads)),
+            prefix=digest(b"%b%d%b" % (encoded, self._is_pure, self._salt)),
             facts=facts,
             has_rule=identity.has_rule(self._func),
             has_numeric_keywords=NUMBERS.issuperset(map(type, self._kwargs.values())),

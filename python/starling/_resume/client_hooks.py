@@ -42,6 +42,7 @@ class ClientHooks(JournalHooks):
     def __init__(self, job: JournalRun, session: Session) -> None:
         self._job = job
         self._session = session
+        self.plan_version = job.plan_version
         if not job.has_client:
             job.files = FileTracker(job)
             job.files.begin()

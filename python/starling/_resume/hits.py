@@ -23,12 +23,13 @@ from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import NO_KEY, Extent, RecordKind, digest
 from starling._resume.journal.save_requests import Outputs
 from starling._resume.observing import stamps
-from starling._resume.old_workers import PYTHON_VERSION
 from starling.errors import ResumeError, StarlingError
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
+_PYTHON_VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
+"""Only workers with this version can run the client's calls."""
 _CALLS_PER_WORKER: Final = 4
 """At most this many calls verify saved values on one worker at a time."""
 _VALUES_PER_CALL: Final = 2000
@@ -265,13 +266,8 @@ class Hits:
         loaders = {}
         for key, (info, storage) in decoded.items():
             # `_verify` has removed the damaged values.
-            if key not in values:
-                continue
-            loader = self._create_loader(storage, info.modules)
-            if loader is None:
-                values.pop(key, None)
-            else:
-                loaders[key] = loader
+            if key in values:
+                loaders[key] = self._create_loader(storage, info.modules)
         return loaders
 
     def _find_extents(self, except_keys: Container[bytes] = ()) -> dict[bytes, Extent]:
@@ -285,8 +281,7 @@ class Hits:
                 extents[key] = storage
         return extents
 
-    def _create_loader(self, storage: list[bytes] | Extent, module_names: Sequence[str]) -> BoundCall | None:
-        """Returns `None` if an old worker could not run the call."""
+    def _create_loader(self, storage: list[bytes] | Extent, module_names: Sequence[str]) -> BoundCall:
         classes = self._job.classes
         if isinstance(storage, Extent):
             modules = [sys.modules[name] for name in module_names if name in sys.modules]
@@ -297,8 +292,6 @@ class Hits:
         if loading.CLASS_BY_VALUE not in pickled or not classes:
             kwargs = {"buffers": buffers} if buffers else {}
             return BoundCall(pickle.loads, (pickled,), kwargs)
-        if self._job.old_workers.are_present:
-            return None
         return BoundCall(loading.unpickle, ([pickled, *buffers], dict(classes)), {})
 
     def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
@@ -310,12 +303,6 @@ class Hits:
         job = self._job
         values = self._contents.values
         keys = sorted(extents, key=lambda key: (extents[key].file, extents[key].offset))
-        job.old_workers.check(session)
-        if job.old_workers.are_present:
-            # Old workers cannot load large values.
-            for key in keys:
-                values.pop(key, None)
-            return
         addresses = _choose_verifiers(session)
         round_size = max(1, len(addresses)) * _VALUES_PER_CALL
         for start in range(0, len(keys), round_size):
@@ -364,7 +351,7 @@ class Hits:
 
 def _list_workers(session: Session) -> list[dict[str, Any]]:
     """The descriptions of the workers that can run this client's calls."""
-    return [worker for worker in session.rpc("workers") if worker["python"] == PYTHON_VERSION]
+    return [worker for worker in session.rpc("workers") if worker["python"] == _PYTHON_VERSION]
 
 
 def _choose_verifiers(session: Session) -> list[str]:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from starling._core.journal_hooks import LATEST_PLAN, PlanVersion
 from starling._core.sizes import parse_bytes
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
@@ -33,11 +34,11 @@ from starling._resume.lease import Lease
 from starling._resume.manifest import Manifest, ProgramIdentity
 from starling._resume.observing import hooks, observer, stamps
 from starling._resume.observing.script import ScriptFiles
-from starling._resume.old_workers import OldWorkers
 from starling._resume.summary import NAMES_MAX, RunSummary, announce, enumerate_files, format_count, warn
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
+    from starling._code.sender import CodeSender
     from starling._resume.calls import HashedFunction
     from starling._resume.dask_io.tracker import FileTracker
 
@@ -101,7 +102,6 @@ class JournalRun:
         self.copies = Copies(self.root)
         self.unused_outputs: set[str] = set()
         """The files of earlier runs that no task has asked for. It is filled when the job finishes."""
-        self.old_workers = OldWorkers()
 
         # What all submissions of the run share for their fingerprints.
         self.lock = threading.RLock()
@@ -130,6 +130,19 @@ class JournalRun:
                 raise
         atexit.register(self.close)
         threading.Thread(target=self._run_periodic_work, name="starling-journal", daemon=True).start()
+
+    @property
+    def plan_version(self) -> PlanVersion:
+        """The version with which the job began. For a job of a later release, tasks that differ simply run again."""
+        return PlanVersion(min(self._manifest.entries["plan"], LATEST_PLAN))
+
+    def fingerprint_salt(self, code: CodeSender) -> bytes:
+        """What changes the result of a call besides its arguments: reloaded modules, and on a local cluster the folder
+        of its task. That is relative to the job's own, so that the project may move."""
+        entries, folder = self._manifest.entries, code.task_folder()
+        if not folder or folder == entries["directory"] or self.plan_version < PlanVersion.V1:
+            return code.reloads
+        return code.reloads + os.fsencode(os.path.relpath(folder, entries["directory"]))
 
     def _list_working_directory(self) -> None:
         with contextlib.suppress(OSError), os.scandir() as entries:
@@ -486,7 +499,6 @@ class JournalRun:
         next_announcement = 0.0
         published_summary = None
         while not self._closed.is_set():
-            self.old_workers.check_all()
             if self._closed.wait(SYNC_SECONDS):
                 return
             self.writer.sync()

@@ -11,7 +11,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
+from starling._core.journal_hooks import LATEST_PLAN, PlanVersion
 from starling._resume.journal.records import digest
 from starling._resume.observing import stamps
 from starling._resume.observing.callers import SCRIPT_MODULES, is_users_file
@@ -38,6 +39,7 @@ class Manifest:
             # Descriptions of the inputs that cannot be observed.
             "unseen": list(self._previous.get("unseen", ())),
             "directory": os.getcwd(),
+            "plan": LATEST_PLAN if previous is None else previous.get("plan", PlanVersion.UNVERSIONED),
         }
         self.retry_at = math.inf
         """The monotonic time at which saving is retried, after it has failed."""

@@ -147,7 +147,7 @@ class ResumePlan(OutputSaver):
         obstacles = self._obstacles
         value_traits = self._value_traits
         suffixes = self._occurrence_suffixes
-        reloads = self._session.code.reloads
+        salt = self._job.fingerprint_salt(self._session.code)
         occurrences_in_run = self._job.occurrences
         is_resuming = self._job.is_resuming
 
@@ -169,7 +169,7 @@ class ResumePlan(OutputSaver):
             if obstacles and key in obstacles:
                 continue
             try:
-                fingerprint = digest(b"".join([local_id, reloads, *map(get_fingerprint, inputs)]))
+                fingerprint = digest(b"".join([local_id, salt, *map(get_fingerprint, inputs)]))
             except KeyError:
                 obstacles[key] = self._find_inherited_obstacle(inputs)
                 continue
@@ -271,7 +271,7 @@ class ResumePlan(OutputSaver):
         job = self._job
         if not job.is_resuming and not self._obstacles:
             return
-        lineages = self._lineages
+        lineages, salt = self._lineages, job.fingerprint_salt(self._session.code)
         for key, (local_id, inputs, traits) in self._tasks.items():
             if not job.is_resuming and key not in self._obstacles:
                 continue
@@ -283,7 +283,7 @@ class ResumePlan(OutputSaver):
             elif inputs is NOT_A_TASK:
                 lineages[key] = job.lineages.of_futures.get(local_id, local_id)
             else:
-                lineage = digest(b"".join([local_id, self._session.code.reloads, *input_lineages]))
+                lineage = digest(b"".join([local_id, salt, *input_lineages]))
                 if key in self._obstacles:
                     lineages[key] = self._create_unresumable_entry(key, lineage).key
                 else:

@@ -158,7 +158,7 @@ def _find_result_key(job: JournalRun, session: Session, roots: list[Any]) -> _Re
     """Raises `NotResumableError` if the result must not be reused as a whole."""
     hasher = _ExpressionHasher(job, session)
     root_hashes = [hasher.hash_expression(root) for root in roots]
-    fingerprint = digest(" ".join(["frames", *root_hashes]).encode() + session.code.reloads)
+    fingerprint = digest(" ".join(["frames", *root_hashes]).encode() + job.fingerprint_salt(session.code))
     traits = hasher.traits
     # The annotation is `None` by default, and may be 0 in place of `False`.
     is_opted_out = identity.current_annotation() in (False,)

@@ -18,6 +18,7 @@ from starling._core import open_clients
 from starling._core.context_values import setting
 from starling._dask_compat import dask_array, import_hooks, patching, releases
 from starling._dask_compat.switches import Switch
+from starling._dask_hooks import overwrites
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
@@ -57,7 +58,11 @@ def _attach_to_frames(_module: object) -> None:
     if releases.why_unsupported():
         return
     for patch, wrapper in _FRAME_PATCHES.items():
-        patching.attach_while(lambda: open_clients.are_open, patch, f"_shuffle.frames.{wrapper}")
+        patching.attach_while(functools.partial(_is_active, patch), patch, f"_shuffle.frames.{wrapper}")
+
+
+def _is_active(patch: str) -> bool:
+    return bool(open_clients.are_open) or (patch in overwrites.STAGING_PATCHES and overwrites.has_staged_write.is_set())
 
 
 def _rechunk_in_one_stage(original: Callable[..., Array], /, *args: Any, **kwargs: Any) -> Array:

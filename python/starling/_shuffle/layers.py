@@ -62,6 +62,6 @@ def _annotate(annotation: Callable[[Key], Any], key: Key) -> Any:
 
 
 # The pickle of a published collection names these two, and clients of earlier releases know them by this module name.
-# See `_pickle_names.py`.
+# See `_stored/pickle_names.py`.
 _ExchangeLayer.__module__ = "starling._dask_hooks.exchanges.layers"
 _annotate.__module__ = _ExchangeLayer.__module__

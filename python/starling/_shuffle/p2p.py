@@ -10,11 +10,11 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._dask_compat import patching
+from starling.errors import StarlingError
 
 if TYPE_CHECKING:
     from starling._graph.graph import TaskGraph
@@ -30,7 +30,7 @@ class _DiskShuffle(NamedTuple):
     patch: str
     """The name of the patch that replaces it."""
     event: str
-    """When Dask chose the method, in the words of the warning."""
+    """When Dask chose the method, in the words of the error."""
     safe_option: str
     """The argument with which the user can avoid it."""
 
@@ -43,26 +43,26 @@ _DISK_SHUFFLES: Final = {
 
 
 def check_disk_shuffles(graph: TaskGraph, target: TargetCluster) -> None:
-    """Reports each `disk` shuffle in the graph, since it is unsafe if workers have different disks.
+    """Refuses a `disk` shuffle unless all workers are those of a local cluster, since others may have their own disks.
 
-    Raises an error if the patch that replaces the shuffle cannot be applied. Otherwise the graph was built before any
-    client existed, and this only warns.
+    A graph has one if it was built before any client existed, or if the patch that replaces it cannot be applied.
     """
-    if target.is_local or "partd" not in sys.modules:
+    if "partd" not in sys.modules:
         return
     prefixes = set()
     for key in graph.nodes:
         if type(key) is tuple and len(key) == 1 and type(key[0]) is str:
             prefixes.add(key[0].partition("-")[0])
     for prefix in _DISK_SHUFFLES.keys() & prefixes:
+        cluster: Any = target.client.cluster
+        if target.is_local and not cluster._may_have_other_workers():
+            return
         shuffle = _DISK_SHUFFLES[prefix]
         danger = "the shuffle method `disk` would lose the data that other machines write"
         patching.refuse_without((shuffle.patch,), danger, f"give {shuffle.safe_option}")
-        warnings.warn(
-            f"{shuffle.event} before a client existed, and loses items unless all workers share one temporary folder: "
-            f"create the client first, or give {shuffle.safe_option}",
-            RuntimeWarning,
-            stacklevel=1,
+        raise StarlingError(
+            f"{shuffle.event} before a client existed, so {danger}: create the client first, or give "
+            f"{shuffle.safe_option}"
         )
 
 

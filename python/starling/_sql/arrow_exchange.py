@@ -15,6 +15,7 @@ from starling._core.session import Session
 from starling._core.task import FINISHED, Task
 from starling._protocol.partitions import as_partition, load_table
 from starling._sql.file_tables import Table, locations_of
+from starling._sql.notes import Notes, Skipped, read_notes
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -113,6 +114,8 @@ class StoredRows(list[Future]):
         self.schema = schema if indices is None else schema.with_metadata(metadata)
         self.null_columns = None if indices is None else {schema.names[index] for index in json.loads(indices)}
         """The columns with a NULL, if the engine has reported them."""
+        self.notes = Notes([], Skipped())
+        """Those of the query that has made the partitions."""
 
 
 TemporaryTable: TypeAlias = "list[str] | Table | Partitions | ParquetFiles | CsvFiles"
@@ -243,6 +246,12 @@ def receive_rows(query: Task, timeout: float | None = None) -> pyarrow.Table | N
     return load_table(rows) if len(rows) else None
 
 
+def notes_of(query: Task) -> Notes:
+    """The notes that came with the rows of a finished query. Raises its error if it has failed."""
+    (rows,) = query.fetch().pieces(query._session)
+    return read_notes(rows)
+
+
 def has_stored_rows(query: Task) -> bool:
     """True if a query has finished, and left its rows on the workers."""
     try:
@@ -272,10 +281,12 @@ def take_partitions(client: ClientBase, query: Task, by: Sequence[str] = (), cou
 
     tasks = [session.new_task((name, index)) for index in range(count or request_partitions([])["count"])]
     session.scopes.own(tasks)
-    schema = load_table(bytes(request_partitions(tasks)["schema"])).schema
+    empty_stream = bytes(request_partitions(tasks)["schema"])
     for task in tasks:
         session.name(task.key, task)
-    return StoredRows((Future(task, client) for task in tasks), schema)
+    rows = StoredRows((Future(task, client) for task in tasks), load_table(empty_stream).schema)
+    rows.notes = read_notes(empty_stream)
+    return rows
 
 
 def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dict[str, Any]:

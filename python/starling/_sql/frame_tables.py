@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._protocol import serialization
 from starling._protocol.partitions import as_partition, without_views
-from starling._sql.arrow_exchange import Partitions, StoredRows
+from starling._sql.arrow_exchange import Partitions, StoredRows, fetch_rows
+from starling._sql.large_integers import is_large, is_wide_integer, nullable_dtype, to_exact_pandas
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -158,6 +159,9 @@ def partitions_to_dask(client: Client, rows: StoredRows, options: Mapping[str, A
         widened[name] = (
             pyarrow.table({name: pyarrow.nulls(1, schema.field(name).type)}).to_pandas(**options)[name].dtype
         )
+    rounded = [name for name, dtype in widened.items() if dtype == "float64"]
+    for name in _columns_with_large_integers(client, rows, rounded):
+        widened[name] = nullable_dtype(schema.field(name).type)
     meta = clear_known_categories(_to_pandas(schema.empty_table(), widened, options))
     partitions = [dask.delayed(_to_pandas)(future, widened, options) for future in rows]
     # Dask would convert dates, decimals and lists to strings.
@@ -177,10 +181,24 @@ def _columns_widened_by_nulls(client: Client, rows: StoredRows) -> set[str]:
     return names & set().union(*found)
 
 
+def _columns_with_large_integers(client: Client, rows: StoredRows, names: list[str]) -> list[str]:
+    """Those of the named columns that have an integer, in any partition, which a float may not represent."""
+    wide = [name for name in names if is_wide_integer(rows.schema.field(name).type)]
+    if not wide:
+        return []
+    bounds = []
+    for index, name in enumerate(wide):
+        quoted = '"' + name.replace('"', '""') + '"'
+        bounds.append(f"min({quoted}) AS min{index}, max({quoted}) AS max{index}")
+    sql = f"SELECT {', '.join(bounds)} FROM result"
+    (found,) = fetch_rows(client, sql, {"result": Partitions(rows, rows.schema)}).to_pylist()
+    return [name for index, name in enumerate(wide) if is_large(found[f"min{index}"]) or is_large(found[f"max{index}"])]
+
+
 def _columns_with_nulls(table: pyarrow.Table) -> list[str]:
     return [name for name, column in zip(table.column_names, table.columns, strict=True) if column.null_count]
 
 
 def _to_pandas(table: pyarrow.Table, widened: Mapping[str, Any], options: Mapping[str, Any]) -> pandas.DataFrame:
-    frame = without_views(table.replace_schema_metadata()).to_pandas(**options)
+    frame = to_exact_pandas(without_views(table.replace_schema_metadata()), options)
     return frame.astype(widened) if widened else frame

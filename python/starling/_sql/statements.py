@@ -1,4 +1,4 @@
-"""Tells from its text whether a statement only reads, and so may be stopped and started again."""
+"""Tells from its text whether a statement only reads, and so runs in the background, and may be started again."""
 
 from __future__ import annotations
 

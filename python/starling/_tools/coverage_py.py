@@ -43,13 +43,22 @@ def start(settings: CoverageSettings) -> None:
     # With `patch = subprocess`, it has started by itself.
     if coverage.Coverage.current() is not None:
         return
-    measurement = coverage.Coverage(settings.data_file, data_suffix=True, config_file=settings.config_file or True)
+    suffix = _data_suffix(tuple(coverage.version_info[:2]))
+    measurement = coverage.Coverage(settings.data_file, data_suffix=suffix, config_file=settings.config_file or True)
     disabled = measurement.get_option("run:disable_warnings") or ()
     measurement.set_option("run:disable_warnings", [*disabled, *_QUIET_WARNINGS])
     measurement.start()
     saver = _Saver(measurement)
     task_context.after_each_task.append(saver.save_if_due)
     atexit.register(saver.save)
+
+
+def _data_suffix(version: tuple[int, ...]) -> str | bool:
+    """True lets coverage.py name the file. Releases 7.13 to 7.16 then add a hash of the first save to the name, and
+    `combine` drops files with the same hash unread, although they have got other lines since."""
+    if (7, 13) <= version < (7, 17):
+        return f"starling.{os.getpid()}.{os.urandom(8).hex()}"
+    return True
 
 
 class _Saver:
@@ -59,6 +68,7 @@ class _Saver:
         self._measurement = measurement
         self._lock = threading.Lock()
         self._due_at = 0.0
+        self._process = os.getpid()
 
     def save_if_due(self) -> None:
         if (started_at := time.monotonic()) >= self._due_at:
@@ -66,6 +76,9 @@ class _Saver:
             self._due_at = started_at + (time.monotonic() - started_at) / _SAVE_SHARE_MAX
 
     def save(self) -> None:
+        # In a child that a task has forked, coverage.py would erase a file whose name it has not chosen.
+        if os.getpid() != self._process:
+            return
         with self._lock:
             try:
                 self._measurement.save()

@@ -47,7 +47,8 @@ class ActorHost:
         self._coroutines = {name for name, member in members.items() if inspect.iscoroutinefunction(member)}
         methods = frozenset(name for name, member in members.items() if callable(member))
         address = task_context.get_worker().address
-        self.info = actor.ActorInfo(name, kind.__name__, methods, uuid.uuid4().hex, address, sys.version_info[:2])
+        incarnation = actor.CHECKED_INCARNATION + uuid.uuid4().hex
+        self.info = actor.ActorInfo(name, kind.__name__, methods, incarnation, address, sys.version_info[:2])
 
     def _serve(self, constructor: list[Callable[[], Any]], constructed: concurrent.futures.Future[Any]) -> None:
         if thread_context.slot.get() is not None:
@@ -72,10 +73,14 @@ class ActorHost:
             release()
 
     def take(self, frame: ReceivedFrame) -> None:
-        """Dispatches an INVOKE frame, on the reader thread. It holds a name, and for a method call the arguments."""
+        """Dispatches an INVOKE frame, on the reader thread. Its first piece has a name and the incarnation that the
+        caller expects. For a method call, the arguments follow."""
         with self._reporting_errors(frame.number):
             head, *arguments = Value(frame.body, frame.descriptor).pieces()
-            name = bytes(head).decode()
+            name, _, expected = bytes(head).decode().partition("\0")
+            # A client of release 0.5 names no incarnation.
+            if expected and expected != self.info.incarnation:
+                raise actor.WrongIncarnation(self.info.name, self.info.incarnation, self.info.address)
             if not arguments or name in self._coroutines:
                 event_loop.shared_loop().add_callback(self._run_on_loop, frame.number, name, arguments)
             else:

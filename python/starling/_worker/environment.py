@@ -18,13 +18,21 @@ from starling import _distributed
 from starling._clusters.deploy import program as program_module
 from starling._clusters.deploy.program import MAIN_IN_TASKS, ClientProgram
 from starling._clusters.deploy.shared_imports import IMPORTS_VARIABLE, OPTIONAL_VARIABLE
+from starling._code import imported_sources
+from starling._code.kept_sources import KeptSources
 from starling._core import open_clients
 from starling._dask_compat import bag_maps, csv_rows, file_copies, held_files, patching, remote_netcdf
 from starling._protocol import full_collections
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
+from starling._worker import task_folders
 from starling._worker.stalled_requests import hooks as request_hooks
 from starling._worker.store_waits import hooks as store_hooks
+from starling.plugins import _file_hooks
+from starling.plugins._file_guard import ALL_FILES
+
+script_error: str | None = None
+"""Why the top level of the program's script has failed in this process, if it has."""
 
 
 @contextlib.contextmanager
@@ -36,12 +44,16 @@ def preparing() -> Iterator[None]:
     sys.argv[:] = ["starling"] if program is None else program.argv
     if program is not None:
         sys.path[:] = program.path
+        if cluster_folder := os.environ.get(nodes.LOCAL_DIRECTORY):
+            imported_sources.recorder.kept_sources = KeptSources(cluster_folder, program.id)
+    task_folders.program_id = os.environ.pop(task_folders.PROGRAM_VARIABLE, None) if program is None else program.id
     nodes.apply_to_process()
     patching.replace("pool_pickler", lambda _: _reduce_by_value)
     held_files.install(is_worker=True)
     remote_netcdf.install()
     store_hooks.install()
     file_copies.is_worker = True
+    file_copies.may_have_own_copies = program is None
     file_copies.install()
     patching.attach_all(csv_rows.WRAPPERS)
     bag_maps.install()
@@ -65,7 +77,8 @@ def preparing() -> Iterator[None]:
 
 
 def _import_script(script: str, name: str | None) -> None:
-    """Runs the top level of the program's script, and makes it `__main__`. Tasks run even if this fails."""
+    """Runs the top level of the program's script, and makes it `__main__`. The program itself has run it first."""
+    global script_error
     main = types.ModuleType(MAIN_IN_TASKS)
     main.__dict__.update(__file__=script, __package__=(name or "").rpartition(".")[0])
     sys.modules["__main__"] = sys.modules[MAIN_IN_TASKS] = main
@@ -74,9 +87,14 @@ def _import_script(script: str, name: str | None) -> None:
         main.__spec__ = importlib.util.find_spec(name) if name else None
         with open(script, "rb") as file:
             code = compile(file.read(), script, "exec", dont_inherit=True)
-        with _without_exit_handlers(main):
+        with _without_exit_handlers(main), _file_hooks.guarding(ALL_FILES):
             exec(code, main.__dict__)
-    except BaseException:
+    except BaseException as error:
+        script_error = (
+            f"the top level of {script} has failed when a worker process repeated it ({type(error).__name__}: "
+            f"{str(error)[:2000]}): move what only the program itself can do under `if __name__ == '__main__':`, and "
+            "give what each worker should do once to client.run_once"
+        )
         print(f"starling: a worker process cannot import {script}:", traceback.format_exc(), file=sys.stderr)
     finally:
         program_module.is_importing_script = False

@@ -25,8 +25,8 @@ from starling._core import kernel_library
 from starling._protocol import pinned_results, wire
 from starling._protocol.bundle_format import Bundle, Environment
 from starling._protocol.wire import Connection, Received, ReceivedFrame
-from starling._worker import events
-from starling.plugins import _host as plugin_host
+from starling._worker import events, task_folders
+from starling.plugins import _executions
 
 _BOOTSTRAP: Final = "import sys; sys.path[:] = filter(None, sys.path); from starling._worker.main import main; main()"
 _NUMBER_BITS: Final = 40
@@ -51,12 +51,23 @@ class EnvironmentProcesses:
         atexit.register(self._close)
 
     def run(
-        self, bundle: Bundle, sets_up: bool, number: int, call: Received, inputs: list[Received]
+        self,
+        bundle: Bundle,
+        sets_up: bool,
+        announcement: bytes | None,
+        number: int,
+        call: Received,
+        inputs: list[Received],
     ) -> tuple[bytes, int]:
-        """Runs a call in the bundle's environment. Returns the completion frame and its descriptor."""
+        """Runs a call in the bundle's environment. Returns the completion frame and its descriptor.
+
+        `announcement` is the body of the SET_UP frame for a call of `Client.run`.
+        """
         child, completions = self._reserve(bundle, number)
         try:
             child.has_state |= sets_up
+            if announcement is not None:
+                child.connection.post(wire.SET_UP, 0, announcement)
             child.start_task(number, call, inputs)
             inputs.clear()
             frame = completions.get()
@@ -82,12 +93,13 @@ class EnvironmentProcesses:
         for key in unused[: max(0, len(self._children) + 1 - _CHILDREN_KEPT)]:
             self._children.pop(key).close()
         self._started += 1
-        extras = {"first_number": self._started << _NUMBER_BITS, "node_process": plugin_host.node_process}
+        extras = {"first_number": self._started << _NUMBER_BITS, "node_process": _executions.node_process}
         try:
             if len(self._children) >= _CHILDREN_MAX:
                 raise uv.BuildError(f"a process has {_CHILDREN_MAX} other environments: call client.restart()")
             installation = uv.install(environment, sender)
-            return _Child(installation, self._hello | extras, self._variables, self._relay)
+            variables = self._variables | {task_folders.PROGRAM_VARIABLE: task_folders.program_id or ""}
+            return _Child(installation, self._hello | extras, variables, self._relay)
         except uv.BuildError as error:
             message = f"the worker {self._hello.get('name')} cannot build this client's environment: {error}"
             raise errors.StarlingError(message) from None
@@ -151,10 +163,13 @@ class _Child:
                 self.connection.put(wire.KERNELS, 0, descriptor=os.dup(kernel_library.descriptor))
             self.connection.put(wire.EVENTS, 0, descriptor=events.to_node.duplicate())
             self.connection.flush()
-        if not self.connection.receive():
+        if not (frames := self.connection.receive()):
             self.connection.forget()
             advice = "see the worker's output, and delete that folder to build it again"
             raise uv.BuildError(f"the Python of {installation.folder} has exited with {self._process.wait()}: {advice}")
+        if set_up_error := json.loads(frames[0].body).get("set_up_error"):
+            self.close()
+            raise errors.StarlingError(set_up_error)
         self.connection.start_writer()
         threading.Thread(target=self._read, name="starling-environment", daemon=True).start()
 

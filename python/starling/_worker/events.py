@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from starling import _fallbacks, _os
 from starling._core import task_context, thread_context
-from starling._dask_compat import file_copies, patching
+from starling._dask_compat import patching
 from starling._protocol import bundle_format, event_format
 from starling.errors import OptimizationWarning, VersionMismatchWarning
 
@@ -193,16 +193,7 @@ def warn_clients(subject: str, message: str, classes: tuple[type[Warning], ...])
     return events.is_open
 
 
-def _warn_of_file_copy(difference: file_copies.Difference) -> None:
-    """The client decides whether it concerns it. The message is for a client of an earlier release."""
-    subject = f"file {difference.path} of {difference.planned_bytes}"
-    message = difference.describe("a client's machine")
-    if (events := current()).is_open:
-        events.log_event("warn", {"message": message, "once": subject, "file_copy": list(difference)})
-
-
 _fallbacks.send_to_clients = _warn_of_fallback
-file_copies.send_to_clients = _warn_of_file_copy
 
 
 def capture_worker_logs(enabled: bool) -> None:

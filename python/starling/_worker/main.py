@@ -57,7 +57,7 @@ def main() -> None:
             from starling._worker import fork_server
 
             _attach(node_socket := fork_server.serve(node_socket))
-    slot.serve(Connection(node_socket))
+    slot.serve(Connection(node_socket), environment.script_error)
     ending.finish()
 
 

@@ -1,6 +1,6 @@
 """A slot: a worker process that runs a node's Python tasks.
 
-The node starts it, and kills it when a task is cancelled or times out.
+The node starts it, and kills it when a task times out or must be stopped.
 """
 
 from __future__ import annotations
@@ -51,7 +51,9 @@ from starling._worker import (
     lifeline,
     profiler,
     received_bundles,
+    run_calls,
     stack_history,
+    task_folders,
 )
 from starling._worker.actor_host import ActorHost
 from starling._worker.call_threads import CallThreads
@@ -62,6 +64,7 @@ from starling._worker.shared_arrays import shared_arrays
 from starling._worker.store_waits import raster_options
 from starling._worker.worker_info import Worker as Worker
 from starling.actor import ActorInfo
+from starling.plugins import _executions
 from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
 
@@ -71,7 +74,16 @@ if TYPE_CHECKING:
     from starling._worker.store_waits.lending import Lender
     from starling._worker.store_waits.turns import Turns
     from starling.client import Client
-_SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
+_SLOT_FRAME_KINDS: Final = (
+    wire.HELLO,
+    wire.CANCEL,
+    wire.INPUT,
+    wire.INPUTS,
+    wire.RUN,
+    wire.INVOKE,
+    wire.UNPIN,
+    wire.SET_UP,
+)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
 _IMPORT_SECONDS_MIN: Final = 0.05
 _OPEN_INPUTS_MAX: Final = 32
@@ -111,16 +123,18 @@ class Slot:
         self._process_number: int | None = None
         self._preload_variables: dict[str, str] = {}
         self._environments: EnvironmentProcesses | None = None
+        # The body of the SET_UP frame that has announced the next call.
+        self._announcement: bytes | None = None
         self.worker = Worker({})
         self.turns: Turns | None = None
         """Set once a task has used an object store."""
         self.invoke: Callable[[ReceivedFrame], None] | None = None
         """In an actor's process: handles its calls."""
 
-    def serve(self) -> None:
-        """Runs tasks until the node closes the connection."""
-        self._preload()
-        self._connection.put(wire.HELLO, 0, hello().encode())
+    def serve(self, set_up_error: str | None = None) -> None:
+        """Runs tasks until the node closes the connection. After a `set_up_error`, the node sends none."""
+        set_up_error = set_up_error or self._preload()
+        self._connection.put(wire.HELLO, 0, hello(set_up_error).encode())
         self._connection.flush()
         while self._threads is None:
             if self._prefetch is not None and self._wait_for_prefetched(self._prefetch):
@@ -134,13 +148,15 @@ class Slot:
             self.turns.end()
         self._threads.serve_on_main_thread()
 
-    def _preload(self) -> None:
-        """Runs the preload scripts. They need the node's handshake, whose last frame carries the event socket."""
+    def _preload(self) -> str | None:
+        """Runs the preload scripts, and returns their error. They need the node's handshake, whose last frame carries
+        the event socket."""
         if (preload := Preload.take_from_environment()).scripts:
             while not to_node.is_open and (frames := self._connection.receive()):
                 self._handle_frames(frames)
             self._preload_variables = preload.environment()
-            preload.run(self.worker)
+            return preload.run(self.worker)
+        return None
 
     def _wait_for_prefetched(self, prefetch: PrefetchBuffer) -> bool:
         """Waits for the node. True if the next task is in the prefetch buffer, and the socket has no earlier frames."""
@@ -183,12 +199,19 @@ class Slot:
             return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == wire.HELLO:
             self._hello = json.loads(frame.body)
+            # Release 0.5.0 has added this field without changing the version of the protocol.
+            if "finishes_writes" not in self._hello:
+                raise errors.VersionMismatch(
+                    "this worker's program is older than 0.5.0: install it and this package from the same release"
+                )
             self._process_number = self._hello.get("process_number")
             self.worker = Worker(self._hello)
-            plugin_host.node_process = self._hello.get("node_process", plugin_host.node_process)
+            _executions.node_process = self._hello.get("node_process", _executions.node_process)
             heap.keep_freed_memory(self.worker.memory_limit, self.worker.nthreads)
         elif frame.kind == wire.INVOKE and self.invoke is not None:
             self.invoke(frame)
+        elif frame.kind == wire.SET_UP:
+            self._announcement = bytes(frame.body)
         elif frame.kind == wire.UNPIN:
             pinned_results.unpin(frame.body)
             input_cache.release(frame.body)
@@ -255,20 +278,28 @@ class Slot:
             if self.turns is not None:
                 self.turns.begin(number)
             flags = whole_call[_FLAGS_OFFSET] if isinstance(whole_call, bytes) else whole_call.peek(_FLAGS_OFFSET) or 0
+            announcement = self._take_announcement() if flags & call_bundles.SETS_UP else None
             if flags & call_bundles.HAS_BUNDLE and (attachment := call_bundles.attachment_of(call, inputs)):
                 bundle = received_bundles.resolve(attachment.encoded)
                 if bundle.environment is not None and not self._is_environment_child:
                     if attachment.input_index is not None:
                         inputs[attachment.input_index] = bundle.encoded
-                    return self._environment_processes().run(bundle, attachment.sets_up, number, call, inputs)
+                    processes = self._environment_processes()
+                    return processes.run(bundle, attachment.sets_up, announcement, number, call, inputs)
+                # Only the calls of `run` and of plugins have their bundle in a trailer.
+                task_folders.enter(thread, bundle.details.folder, self._running, attachment.input_index is None)
                 self._uses[thread] = [importer.Use(bundle, notify_sender, attachment.sets_up)]
-            elif importer.has_unused:
-                importer.hide_unused()
+            else:
+                if importer.has_unused:
+                    importer.hide_unused()
+                if task_folders.is_used:
+                    task_folders.resume(thread)
             if flags & call_format.SAVE_REQUEST_FLAGS == call_format.HAS_SAVE_REQUEST:
                 recording = _recording_class()(whole_call)
             if flags & call_bundles.SETS_UP:
+                execute = functools.partial(_execute_call, number, call, inputs, thread, recording)
                 with outdated_forks.SetUpWatch():
-                    return _execute_call(number, call, inputs, thread, recording)
+                    return execute() if announcement is None else run_calls.execute_announced(announcement, execute)
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
                     return _execute_call(number, call, inputs, thread, recording)
@@ -294,6 +325,8 @@ class Slot:
             if patching.unsent_warnings:
                 send_patch_warnings()
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
+            if task_folders.is_used:
+                task_folders.leave(thread)
             if unneeded.tasks:
                 unneeded.tasks.pop(thread, None)
             if self._uses:
@@ -307,6 +340,10 @@ class Slot:
                 self._threads.mark_idle()
             elif self.turns is not None:
                 self.turns.end()
+
+    def _take_announcement(self) -> bytes | None:
+        announcement, self._announcement = self._announcement, None
+        return announcement
 
     def _report_imports(self, task: int, seconds: float) -> None:
         if seconds >= _IMPORT_SECONDS_MIN and self._process_number is not None and "takes_import_times" in self._hello:
@@ -324,14 +361,6 @@ class Slot:
     def memory_share(self) -> float:
         """This process's share of its worker's memory limit, in bytes."""
         return (self.worker.memory_limit or math.inf) / max(1, self.worker.nthreads)
-
-    @property
-    def node_knows_overlap(self) -> bool:
-        """True if the node can tell a task that waits for an object store from one that has called `secede`.
-
-        A node before protocol 13 cannot.
-        """
-        return "overlaps_tasks" in self._hello
 
     def start_turns(self, turns_class: type[Turns]) -> Turns | None:
         """Makes tasks take turns: one computes while the others wait for object stores. This thread's task goes first.
@@ -396,7 +425,7 @@ class Slot:
             )
 
     def report_native_calls(self, calls: Sequence[object]) -> None:
-        """See `_blocks/counts.py`. A node before protocol 13 gives its processes no number, and takes no reports."""
+        """See `_blocks/counts.py`."""
         task = self._running.get(main_thread.task_thread())
         if self._process_number is not None and task is not None:
             events.current().report_native_calls(self._process_number, task, calls)
@@ -458,8 +487,7 @@ class Slot:
         """From now on a thread reads the connection, so that tasks can begin while others wait. Needs the lock."""
         if self._session is None:
             session = self._session = Session(self._connection, self._hello.get("first_number", 1))
-            session.finishing.is_supported = "finishes_calls" in self._hello
-            session.writes.is_supported = "finishes_writes" in self._hello
+            session.finishing.lists_other_jobs = "lists_unneeded_calls" in self._hello
             session.code.is_in_task = True
             session.before_waiting = self._report_blocked
             self._threads = CallThreads(self._run_and_report)
@@ -512,8 +540,16 @@ class Slot:
         if self.turns is not None:
             self.turns.block(task, flags)
         self._connection.post(wire.WAITS, task, flags=flags)
+        # A task that has seceded keeps running, and so keeps its folder.
+        blocked = [] if flags & wire.SECEDES else [thread for thread, number in running.items() if number == task]
+        task_folders.blocked_threads.update(blocked)
 
-        return lambda: self._connection.post(wire.GOES_ON, task, flags=flags & wire.SECEDES)
+        def report_resumed() -> None:
+            self._connection.post(wire.GOES_ON, task, flags=flags & wire.SECEDES)
+            for thread in blocked:
+                task_folders.resume(thread)
+
+        return report_resumed
 
 
 def _report_step() -> None:
@@ -532,9 +568,15 @@ def _recording_class() -> type[Recording]:
 
 
 def _execute_call(
-    number: int, call: Received, inputs: list[Received], thread: int, recording: Recording | None
+    number: int,
+    call: Received,
+    inputs: list[Received],
+    thread: int,
+    recording: Recording | None,
+    wrap: run_calls.Wrap | None = None,
 ) -> tuple[bytes, int]:
-    """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
+    """Runs a call on this thread, by the function that `wrap` returns for its own. Returns the frame with its result,
+    and the frame's descriptor."""
     try:
         function, (args, kwargs) = main_thread.on_main(call_format.load_call)(call, inputs, input_cache.load)
     except ModuleNotFoundError as error:
@@ -554,7 +596,7 @@ def _execute_call(
     if unneeded.tasks:
         unneeded.check()
     try:
-        result = main_thread.routed(function)(*args, **kwargs)
+        result = main_thread.routed(function if wrap is None else wrap(function))(*args, **kwargs)
         if type(result) is types.CoroutineType:
             import asyncio
 
@@ -598,16 +640,17 @@ def _exit_child(error: BaseException) -> NoReturn:
         os._exit(code)
 
 
-def hello() -> str:
+def hello(set_up_error: str | None = None) -> str:
     """The handshake message that this process sends to its node."""
-    return json.dumps({"protocol": wire.PROTOCOL, "python": platform.python_version()})
+    fields = {"protocol": wire.PROTOCOL, "python": platform.python_version()}
+    return json.dumps(fields if set_up_error is None else {**fields, "set_up_error": set_up_error})
 
 
-def serve(connection: Connection) -> None:
+def serve(connection: Connection, set_up_error: str | None) -> None:
     """Runs the tasks that come over this connection until the node closes it."""
     slot = task_context.process_slot = Slot(connection)
     os.register_at_fork(after_in_child=slot.forked)
     job_signals.install()
     # The node may exit while a task runs.
     with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-        slot.serve()
+        slot.serve(set_up_error)

@@ -196,6 +196,7 @@ class ThreadWorker:
         """What :func:`thread_context.at_exit` has registered."""
         self._starting, self._closing = threading.Lock(), threading.RLock()
         self._is_started = False
+        self.preload_error: str | None = None
         thread_context.workers[self.info.id] = self
         events.capture_worker_logs(True)
 
@@ -206,7 +207,7 @@ class ThreadWorker:
                 return events.refuse(events_descriptor)
             self._is_started = True
             self.events.attach(events_descriptor)
-            self.host.preload.run(self.info)
+            self.preload_error = self.host.preload.run(self.info)
 
     def close(self) -> None:
         """Runs the teardown that process exit would run for a worker process."""
@@ -246,7 +247,7 @@ class ThreadSlot(slot.Slot):
         """The number of the task that runs."""
         return max(dict(self._running).values(), default=None)
 
-    def serve(self) -> None:
+    def serve(self, set_up_error: str | None = None) -> None:
         """Runs tasks until the node closes the connection, which it may do in the middle of one."""
         thread_context.slot.set(self)
         thread_context.threads.add(threading.current_thread())
@@ -273,7 +274,7 @@ class ThreadSlot(slot.Slot):
             profiler.start(requests, functions_by_thread, self._running, threading.get_ident())
         elif frame.kind == wire.EVENTS:
             self._thread_worker.start(frame.descriptor)
-            self._connection.put(wire.HELLO, 0, slot.hello().encode())
+            self._connection.put(wire.HELLO, 0, slot.hello(self._thread_worker.preload_error).encode())
             self._connection.flush()
         elif frame.kind == wire.KERNELS:
             kernel_library.receive_contents(frame.descriptor)

@@ -10,6 +10,7 @@ import contextlib
 import functools
 import re
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from types import FrameType
 from typing import Any, Final
@@ -37,6 +38,7 @@ def stop_after_call(running: Mapping[int, int], number: int) -> dict[str, Any] |
         "has_resources": b'"resources":' in task_keys.key_and_options(entry[0])[1],
         "is_harmless_to_stop": False,
         "is_outside_writer": key is None,
+        "is_writer": False,
     }
     # A set-up call has no key. Later tasks of the process rely on it.
     if key is None:
@@ -50,9 +52,10 @@ def stop_after_call(running: Mapping[int, int], number: int) -> dict[str, Any] |
         current = _current_function(frames)
         operands = _guard_next_calls(frames)
         # The task may have begun another call before the guards were in place.
-        description["is_outside_writer"] = _is_outside_writer(_stack_of(thread))
+        is_writer = _is_writer(_stack_of(thread))
+        description.update(is_outside_writer=is_writer is False, is_writer=is_writer is True)
         description["function"] = _name_of_call(frames, [current, *operands]) or description["function"]
-        description["is_harmless_to_stop"] = _only_computes_or_reads(frames, operands)
+        description["is_harmless_to_stop"] = current is time.sleep or _only_computes_or_reads(frames, operands)
     return description
 
 
@@ -128,25 +131,26 @@ def _only_computes_or_reads(frames: list[FrameType], operands: list[object]) -> 
     return AccessFinder().of_value(operands) <= Access.READS
 
 
-def _is_outside_writer(frames: list[FrameType]) -> bool:
-    """True if the current call is known, and is none of a known writer. The guards keep a later one from beginning."""
+def _is_writer(frames: list[FrameType]) -> bool | None:
+    """True if the current call is a known writer's, and `None` if that call is not known. The guards keep a later one
+    from beginning."""
     if (function := _current_function(frames)) is None:
+        return None
+    if "dask" not in sys.modules:
         return False
-    if "dask" not in sys.modules and "numpy" not in sys.modules:
-        return True
     from starling._dask_compat.known_functions import Access, file_functions
     from starling._dask_compat.task_access import AccessFinder
 
     if AccessFinder().of_value(function) is Access.WRITES:
-        return False
+        return True
     # The function may only pass its arguments on to a writer, as Dask's `apply` does.
     writers = {(record.package, re.split("[:.]", record.name)[-1]) for record in file_functions.WRITERS}
     for frame in frames:
         if (_package_of(frame), frame.f_code.co_name) in writers:
-            return False
+            return True
         if _package_of(frame) not in _DASKS_PACKAGES:
             break
-    return True
+    return False
 
 
 def _current_function(frames: list[FrameType]) -> object:

@@ -258,16 +258,16 @@ class JobQueueCluster(Cluster):
         return _ScaleResult()
 
     @awaitable
-    def close(self, timeout: float | None = None) -> None:
+    def close(self, timeout: float | str | None = None) -> None:
         """Cancels all jobs, and shuts down the cluster.
 
         Parameters
         ----------
         timeout
-            Accepted for compatibility with Dask, and ignored.
+            How long to wait for running calls, as in :meth:`starling.Cluster.close`.
         """
         try:
-            super().close()
+            super().close(timeout)
         finally:
             self._queue.close()
         if self._has_started:

@@ -12,23 +12,27 @@ import json
 import logging
 import os
 import threading
+import time
 import types
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from starling import errors
 from starling._code import importer
 from starling._core import event_loop, thread_context
 from starling._protocol import main_thread, serialization
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Buffer
+from starling.plugins import _executions, _file_hooks
+from starling.plugins._file_guard import NO_FILES
 from starling.plugins.base import Nanny, is_kind, observes_tasks
 
 _logger: Final = logging.getLogger("starling.worker")
 
 observers: Final[list[Any]] = []
 """The plugins in this process that have a `transition`."""
-node_process = os.getppid()
-"""The process id that all processes of this worker know. In a client's environment, it is that of the grandparent."""
+_DESCRIPTION_PREFIX: Final = b"starling.registration"
+_REPETITION_ERROR: Final = ".repetition-error"
 
 
 @dataclasses.dataclass
@@ -38,6 +42,8 @@ class _Registration:
     worker: Any
     pieces: Sequence[Buffer]
     """The pickled plugin, until it is set up."""
+    protected_since: float
+    """On a worker that has joined later, the time of the registration. Tasks may have written files since."""
     modules: contextlib.ExitStack = dataclasses.field(default_factory=contextlib.ExitStack)
     """Releases the sent modules of the plugin."""
     error: Exception | None = None
@@ -70,17 +76,53 @@ def state_of(worker_id: str | None = None) -> PluginState:
     return _process_state if worker is None else worker.plugins
 
 
+def describe_registration(worker_ids: Iterable[str]) -> bytes:
+    """The last of the pieces for :func:`install`, which the pickle of the plugin ignores."""
+    return _DESCRIPTION_PREFIX + json.dumps({"time": time.time(), "workers": list(worker_ids)}).encode()
+
+
+def _protected_since(pieces: Sequence[Buffer], worker: Any) -> float:
+    # A client of release 0.5 does not describe its registrations.
+    if not isinstance(last := pieces[-1], bytes) or not last.startswith(_DESCRIPTION_PREFIX):
+        return NO_FILES
+    described = json.loads(last.removeprefix(_DESCRIPTION_PREFIX))
+    return NO_FILES if worker.id in described["workers"] else float(described["time"])
+
+
 def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> None:
-    """Sets up a plugin, and then retries those that failed with an `ImportError`, which this one may have fixed."""
+    """Sets up a plugin, and then retries those that failed with an `ImportError`, which this one may have fixed.
+
+    The error is that of the tasks which need the plugin. The node repeats the call to learn whether it still stands.
+    """
     if (state := state_of()) is _process_state:
         atexit.unregister(tear_all_down)
         atexit.register(tear_all_down)
-    registration = state.registrations[id] = _Registration(name, id, dask_worker, pieces)
-    registration.modules.callback(importer.retain())
-    has_succeeded = _set_up(registration)
-    registration.modules.callback(importer.share_set_up(name))
-    while has_succeeded:
-        has_succeeded = any(_set_up(it) for it in state.registrations.values() if isinstance(it.error, ImportError))
+    if (registration := state.registrations.get(id)) is None:
+        since = _protected_since(pieces, dask_worker)
+        registration = state.registrations[id] = _Registration(name, id, dask_worker, pieces, since)
+        registration.modules.callback(importer.retain())
+        has_succeeded = _set_up(registration)
+        registration.modules.callback(importer.share_set_up(name))
+        while has_succeeded:
+            has_succeeded = any(_set_up(it) for it in state.registrations.values() if isinstance(it.error, ImportError))
+    if (error := registration.error) is not None:
+        problem = f"the setup of the plugin {name!r} has failed on {dask_worker.name} ({type(error).__name__}: {error})"
+        raise errors.StarlingError(_explain_failure(registration, problem)) from error
+
+
+def _explain_failure(registration: _Registration, problem: str) -> str:
+    """Adds advice if the setup has succeeded in another process, and leaves that text for :func:`check`."""
+    # The worker may have no writable folder.
+    with contextlib.suppress(OSError):
+        folder = _executions.folder_of(registration.worker, registration.id)
+        if _executions.has_succeeded(folder):
+            problem += (
+                ". Each process of a worker repeats it, so give what can be done only once to a NannyPlugin, or to "
+                "client.run_once"
+            )
+            with open(os.path.join(folder, _REPETITION_ERROR), "w", errors="replace") as file:
+                file.write(problem)
+    return problem
 
 
 def uninstall(id: str) -> None:
@@ -89,6 +131,8 @@ def uninstall(id: str) -> None:
     registration = state.current = state.registrations.pop(id, None)
     if registration is None:
         return
+    # From now on, `check` reports the teardown.
+    registration.error = None
     if registration.name in state.plugins:
         plugin = state.plugins.pop(registration.name)
         _update_observers()
@@ -101,13 +145,23 @@ def uninstall(id: str) -> None:
 
 
 def check(id: str) -> bool:
-    """Raises the exception of a plugin's `setup`, or of the `teardown` that has just run. Returns false if this
-    process does not have the plugin."""
+    """Raises the exception of a plugin's `setup`, or of the `teardown` that has just run, or that of a repetition
+    of the `setup` in another process. Returns false if this process does not have the plugin."""
     state = state_of()
     registration = state.registrations.get(id, state.current)
+    if id in state.registrations and (problem := _repetition_error(state.registrations[id])):
+        raise errors.StarlingError(problem)
     if registration is not None and registration.id == id and registration.error is not None:
         raise registration.error
     return id in state.registrations
+
+
+def _repetition_error(registration: _Registration) -> str | None:
+    with contextlib.suppress(OSError):
+        folder = _executions.folder_of(registration.worker, registration.id)
+        with open(os.path.join(folder, _REPETITION_ERROR)) as file:
+            return file.read()
+    return None
 
 
 def _set_up(registration: _Registration) -> bool:
@@ -116,9 +170,10 @@ def _set_up(registration: _Registration) -> bool:
     state = state_of()
     state.current, registration.numbered_steps = registration, 0
     try:
-        plugin = state.plugins[registration.name] = serialization.loads(registration.pieces)
-        with outdated_forks.SetUpWatch():
-            _call(plugin, "setup", registration.worker)
+        with _executions.executing(registration.worker, registration.id, registration.protected_since):
+            plugin = state.plugins[registration.name] = serialization.loads(registration.pieces)
+            with outdated_forks.SetUpWatch():
+                _call(plugin, "setup", registration.worker)
     except (Exception, SystemExit) as error:
         state.plugins.pop(registration.name, None)
         if registration.error is None:
@@ -184,10 +239,10 @@ def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
     """Runs a step of the current plugin, unless another process of the worker has. Its result is kept as JSON."""
     if (current := state_of().current) is None:
         return action()
-    # A restarted node may reuse the same directory.
-    folder = os.path.join(current.worker.local_directory, ".plugins", f"{node_process}-{current.id}")
-    os.makedirs(folder, exist_ok=True)
-    with open(os.path.join(folder, step), "a+") as file:
+    with (
+        _file_hooks.unguarded(),
+        open(os.path.join(_executions.folder_of(current.worker, current.id), step), "a+") as file,
+    ):
         fcntl.lockf(file, fcntl.LOCK_EX)
         file.seek(0)
         if not (result := file.read()):

@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import sys
+import time
 import types
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -14,6 +15,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core import thread_context
 from starling._settings.config import may_be_configured
+from starling.plugins import _executions
+from starling.plugins._file_guard import NO_FILES
 from starling.plugins._host import wait_for
 
 Scripts: TypeAlias = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]
@@ -32,6 +35,8 @@ class Preload(NamedTuple):
     """Each is the path of a `.py` file, the name of a module, or source code."""
     argv: list[Any]
     """Arguments for a `dask_setup` that is a Click command: one list for all scripts, or one list per script."""
+    protected_since: float = NO_FILES
+    """When the local cluster was created. A worker that joins later must not destroy the files of its tasks."""
 
     @classmethod
     def of(cls, scripts: Scripts | None, argv: Iterable[Any] | None) -> Preload:
@@ -48,7 +53,8 @@ class Preload(NamedTuple):
     def take_from_environment(cls) -> Preload:
         """Reads this process's preload, and removes the variable so that subprocesses do not inherit it."""
         given = json.loads(os.environ.pop(_VARIABLE, "{}"))
-        return cls.of(given.get("scripts"), json.loads(os.environ.pop(_ARGV_VARIABLE, "null")))
+        preload = cls.of(given.get("scripts"), json.loads(os.environ.pop(_ARGV_VARIABLE, "null")))
+        return preload._replace(protected_since=given.get("since", NO_FILES))
 
     @property
     def has_source_code(self) -> bool:
@@ -58,18 +64,22 @@ class Preload(NamedTuple):
     def environment(self) -> dict[str, str]:
         """The variables for the processes of a worker."""
         scripts = [_path_of(script) or script for script in self.scripts]
-        return {_VARIABLE: json.dumps({"scripts": scripts}), _ARGV_VARIABLE: json.dumps(self.argv)}
+        given = {"scripts": scripts, "since": time.time()}
+        return {_VARIABLE: json.dumps(given), _ARGV_VARIABLE: json.dumps(self.argv)}
 
-    def run(self, worker: Any) -> None:
-        """Imports each script, and calls its `dask_setup`. On failure, clients get a warning and tasks still run."""
+    def run(self, worker: Any) -> str | None:
+        """Imports each script, and calls its `dask_setup`. Returns the error with which tasks must fail, if any."""
         for index, script in enumerate(self.scripts):
             try:
-                if teardown := self._set_up(index, worker):
+                with _executions.executing(worker, f"preload-{index}", self.protected_since):
+                    teardown = self._set_up(index, worker)
+                if teardown:
                     thread_context.at_exit(teardown)
             except (Exception, SystemExit) as error:
                 problem = f"the preload {script[:200]!r} has failed on {worker.name}"
                 _logger.exception("%s", problem)
-                worker.log_event("warn", f"{problem}: {repr(error)[:2000]}")
+                return f"{problem} ({type(error).__name__}: {str(error)[:2000]})"
+        return None
 
     def run_in_client(self, client: object) -> list[Callable[[], object]]:
         """Like :meth:`run`, but raises errors. Returns the calls of `dask_teardown`."""

@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from starling._code import worker_copies
 from starling._protocol import call_format
 from starling.plugins import _host
 from starling.plugins.base import WorkerPlugin
@@ -49,10 +50,14 @@ class _Upload(WorkerPlugin):
         _host.once_per_worker(self.name, lambda: self._write_into(worker.local_directory))
         self._data = None
         _add_to_path(worker.local_directory)
+        worker_copies.note_upload(target)
         importlib.invalidate_caches()
         if self.load:
             with _reloading:
-                _reload(self._modules(target))
+                names = self._modules(target)
+                # That may have extended `sys.path`, so that the upload takes the place of sent modules.
+                importlib.invalidate_caches()
+                _reload(names)
 
     def _write_into(self, directory: str) -> None:
         with tempfile.TemporaryDirectory(prefix=".upload-", dir=directory) as staging:

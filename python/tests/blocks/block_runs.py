@@ -38,8 +38,6 @@ _TARGET = types.SimpleNamespace(
     session=types.SimpleNamespace(keys=types.SimpleNamespace(are_sent=False)),
     is_local=True,
     expected_threads=lambda: 2,
-    speaks_v13=lambda: True,
-    counts_steps=lambda: True,
     local_worker_memory=lambda: 2**32,
     best_order=lambda ends, inputs: (),
 )

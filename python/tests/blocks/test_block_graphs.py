@@ -13,7 +13,7 @@ import dask
 import dask.array as da
 import numpy as np
 import pytest
-from block_runs import ANY_SIZE, call, compute, get, load_kernels, outcomes, rewrite
+from block_runs import ANY_SIZE, call, compute, get, load_kernels, rewrite
 from dask.utils import key_split
 
 from starling import Client
@@ -22,7 +22,6 @@ from starling._blocks.graph.outputs import number_parts
 from starling._blocks.program import run_program
 from starling._dask_compat import lazy_lowering
 from starling._graph.splitting import selection_of
-from starling._protocol import wire
 from starling.errors import NativeError
 
 pytestmark = pytest.mark.linux_only
@@ -145,17 +144,13 @@ def test_the_parts_that_one_task_takes_have_one_number():
     assert len({(key[1], number) for keys in parts for number, key in enumerate(keys) if key}) == 4
 
 
-def test_a_worker_of_an_earlier_release_runs_the_originals_and_loads_partial_results(monkeypatch):
+def test_programs_and_their_partial_results_survive_pickling():
     x = read()
     compute((x * x).mean(0), (x + 1).mean(0))
     graph, results = get.last, {}
-    for position, key in enumerate(graph.order):
-        with monkeypatch.context() as patch, outcomes() as counts:
-            is_old = position >= len(graph.order) // 2
-            is_old and patch.delattr(wire, "KERNELS")
-            node = pickle.loads(pickle.dumps(graph.nodes[key]))
-            results[key] = pickle.dumps(node({it: pickle.loads(results[it]) for it in node.dependencies}))
-        assert not (is_old and counts)
+    for key in graph.order:
+        node = pickle.loads(pickle.dumps(graph.nodes[key]))
+        results[key] = pickle.dumps(node({it: pickle.loads(results[it]) for it in node.dependencies}))
     means = [pickle.loads(results[key]) for key in graph.wanted]
     np.testing.assert_allclose(means, [(VALUES**2).mean(0), (VALUES + 1).mean(0)])
 

@@ -446,6 +446,19 @@ def test_a_conditional_write_gets_no_surplus_and_no_repeat(store):
     assert set(numbers_in_flight(store)) == {1}
 
 
+def test_a_cancelled_upload_gets_one_last_attempt_without_its_pause(client, store):
+    rows = dd.from_pandas(pd.DataFrame({"v": range(80)}), 8)
+    store.refusal_headers = {"Retry-After": "250"}
+    has_refused = limit_uploads(store, lambda: 503)
+    futures = client.compute(rows.to_csv("s3://data/rows", storage_options=s3_options(store.url), compute=False))
+    assert has_refused.wait(100)
+    store.intercept = lambda request: None
+    client.cancel(futures)
+    until(lambda: not client._session.finishing.refresh())
+    written = {path.name: len(pd.read_csv(path)) for path in store.folder.glob("data/rows/*")}
+    assert written == {path.rpartition("/")[2]: 10 for path in attempts(store, "PUT") if "/rows/" in path}
+
+
 def test_an_upload_of_a_file_does_not_block_the_journal_of_another_task(client, store):
     def look_into_journal():
         with waiting.requesting(gates.GateGroup(allows_repeats=False)):
@@ -766,3 +779,44 @@ def test_a_killed_slot_does_not_keep_an_error_from_standing(store):
         released.set()
         with pytest.raises(PermissionError):
             client.submit(da.core.getter, remote, (63,), workers=[second]).result(timeout=100)
+
+
+@pytest.mark.usefixtures("_either_reader")
+@pytest.mark.parametrize("library", ["http", "obstore"])
+def test_a_404_for_surplus_becomes_no_fill_value(store, library):
+    array = read(store, library)
+    limit_requests(store, 1, 404)
+    repeat_until_requests_overlap(store, lambda: check_sum(array))
+
+
+def test_a_404_for_the_surplus_of_another_slot_becomes_no_fill_value(store):
+    with start_cluster(threads_per_worker=2):
+        array = read(store)
+        limit_requests(store, 2, 404)
+        check_sum(array)
+
+
+def test_a_host_is_trusted_after_a_few_confirmed_404s(store, tmp_path):
+    for row in range(0, len(VALUES), 2):
+        (tmp_path / f"data/x/c/{row}/0").unlink()
+    array = read(store)
+
+    def overlaps_without_repeats():
+        store.requests.clear()
+        np.testing.assert_array_equal(array.sum(axis=0).compute(), VALUES[1::2].sum(axis=0))
+        return max(numbers_in_flight(store)) > 1 and max(attempts(store).values()) == 1
+
+    until(overlaps_without_repeats)
+
+
+def test_tasks_that_take_turns_keep_their_folders(client, store, tmp_path, monkeypatch):
+    def name_folder(block):
+        return np.full((1, 1), int(os.path.basename(os.getcwd())))
+
+    futures = []
+    for number in (1, 2):
+        (tmp_path / str(number)).mkdir()
+        monkeypatch.chdir(tmp_path / str(number))
+        names = (read(store) + number).map_blocks(name_folder, chunks=(1, 1), meta=np.empty((0, 0), int))
+        futures.append(client.compute(names))
+    assert [set(names.flat) for names in client.gather(futures)] == [{1}, {2}]

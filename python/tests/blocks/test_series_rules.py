@@ -232,7 +232,7 @@ GRAPHS = {
 
 
 @pytest.mark.parametrize("rule", GRAPHS)
-def test_a_graph_reaches_its_rule_and_also_runs_with_an_earlier_library(rule, monkeypatch):
+def test_a_graph_reaches_its_rule_and_also_runs_with_a_library_that_lacks_its_kernel(rule, monkeypatch):
     result = GRAPHS[rule](da.from_array(np.random.default_rng(0).normal(size=(100, 40)).astype("f4"), (50, 40)))
     with dask.config.set({"starling.native": "compare"}), outcomes() as counts:
         (expected,) = compute(result)

@@ -573,6 +573,7 @@ def test_a_cancellation_reaches_a_function_on_the_main_thread(client, store):
         spinning = client.submit(spin)
         until((folder / "spins").exists)
         spinning.cancel()
+        client.stop_unneeded_calls()
         until((folder / "stopped").exists)
     finally:
         released.set()
@@ -642,6 +643,7 @@ def test_cancelling_a_task_that_is_stuck_repeats_no_neighbour(client, store):
     finally:
         released.set()
     stuck.cancel()
+    client.stop_unneeded_calls()
     np.testing.assert_array_equal(neighbour.result(), VALUES[0])
     assert sum("/c/" in request.path for request in store.requests) == 1
 
@@ -668,6 +670,7 @@ def test_a_cancelled_upload_leaves_no_truncated_file(client, store, options):
         upload = client.submit(_write_csv, rows, file, index=False, pure=False, **options)
         until((folder / "writes").exists)
         upload.cancel()
+        client.stop_unneeded_calls()
         # A task gets time to finish before it is interrupted.
         time.sleep(2)
         (folder / "cancelled").touch()

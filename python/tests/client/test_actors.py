@@ -15,7 +15,17 @@ from dask.delayed import delayed
 from nodes import Nodes
 from waiting import TIMEOUT_SECONDS, is_running, until
 
-from starling import Actor, ActorRestartedWarning, Client, KilledWorker, Variable, as_completed, get_client, get_worker
+from starling import (
+    Actor,
+    ActorRestarted,
+    Client,
+    KilledWorker,
+    StarlingError,
+    Variable,
+    as_completed,
+    get_client,
+    get_worker,
+)
 
 pytestmark = pytest.mark.own_cluster
 
@@ -107,17 +117,55 @@ def test_a_graph_may_have_actors(client: Client) -> None:
     assert client.compute(total, actors=counter, optimize_graph=False).result() == 13
 
 
-def test_a_crash_fails_its_call_and_restarts_the_actor(client: Client) -> None:
+def add_to(counter: Any) -> int:
+    return counter.add().result()
+
+
+def test_an_actor_is_lost_with_its_process(client: Client) -> None:
     (future,) = client.map(Counter, [7], [bytes(2**21)], actor=True)
     counter = future.result()
     counter.add()
     with pytest.raises(KilledWorker, match="perhaps after it had run"):
         counter.apply(lambda _: os._exit(1)).result(TIMEOUT_SECONDS)
-    with pytest.warns(ActorRestartedWarning):
-        assert counter.total == 7
+    for use in (lambda: counter.total, lambda: counter.add().result(TIMEOUT_SECONDS)):
+        with pytest.raises(KilledWorker, match="its state is lost"):
+            use()
+    for argument in (counter, future):
+        with pytest.raises(StarlingError, match="its state is lost"):
+            client.submit(add_to, argument).result(TIMEOUT_SECONDS)
     future.cancel()
     with pytest.raises(RuntimeError, match="is gone"):
         counter.add()
+
+
+def test_a_lost_actor_can_be_submitted_again_under_its_key(client: Client) -> None:
+    lost = client.submit(Counter, 7, actor=True, key="tally").result()
+    lost.add()
+    assert client.submit(Counter, 7, actor=True, key="tally").result().total == 8
+    with pytest.raises(KilledWorker):
+        lost.apply(lambda _: os._exit(1)).result(TIMEOUT_SECONDS)
+    assert client.submit(Counter, 7, actor=True, key="tally").result(TIMEOUT_SECONDS).total == 7
+    with pytest.raises(KilledWorker, match="its state is lost"):
+        _ = lost.total
+
+
+def test_each_handle_of_a_restarted_actor_raises_once(client: Client) -> None:
+    first = client.start_actor("restarted", Counter, 7)
+    second, careless = client.get_actor("restarted"), client.get_actor("restarted")
+    first.add().result()
+    with pytest.raises(KilledWorker):
+        first.apply(lambda _: os._exit(1)).result(TIMEOUT_SECONDS)
+    with pytest.raises(ActorRestarted):
+        first.add().result(TIMEOUT_SECONDS)
+    with pytest.raises(ActorRestarted):
+        _ = second.total
+    # A program that never looks at its calls gets the error from the next one.
+    careless.add()
+    until(lambda: careless._failed_call)
+    with pytest.raises(ActorRestarted):
+        careless.add()
+    assert [add_to(handle) for handle in (first, second, careless)] == [8, 9, 10]
+    client.stop_actor("restarted")
 
 
 def test_a_name_has_one_actor_and_is_free_after_a_failure(client: Client) -> None:
@@ -163,13 +211,15 @@ def test_a_named_actor_survives_its_client_the_scheduler_and_its_worker(nodes: N
         assert client.submit(lambda it: it.acquire(), lock).result()
         client.retire_workers(["b"])
         nodes.processes["b"].wait(TIMEOUT_SECONDS)
-        with pytest.warns(ActorRestartedWarning):
-            assert counter.add(2).result(TIMEOUT_SECONDS) == 7
+        with pytest.raises(ActorRestarted):
+            counter.add(2).result(TIMEOUT_SECONDS)
+        assert counter.add(2).result(TIMEOUT_SECONDS) == 7
         assert not client.submit(lambda it: it.locked(), lock).result(TIMEOUT_SECONDS)
         nodes.kill(counter.worker)
         until(lambda: len(client.nthreads()) == 1)
-        with pytest.warns(ActorRestartedWarning):
-            assert counter.total == 5
+        with pytest.raises(ActorRestarted):
+            _ = counter.total
+        assert counter.total == 5
     assert '"restarts":2' in nodes.run("actors", "--output", "json")
 
 
@@ -185,5 +235,7 @@ def test_an_actor_that_dies_without_a_leader_gets_its_name_back(nodes: Nodes) ->
         os.kill(process, signal.SIGKILL)
         until(lambda: "a Python actor has ended" in log.read_text())
         nodes.start_scheduler()
-        with pytest.warns(ActorRestartedWarning):
-            assert [call.result(TIMEOUT_SECONDS) for call in calls] == list(range(1, 11))
+        for call in calls:
+            with pytest.raises(ActorRestarted):
+                call.result(TIMEOUT_SECONDS)
+        assert counter.add().result(TIMEOUT_SECONDS) == 1

@@ -140,3 +140,26 @@ def test_gather_reports_a_failure_while_other_tasks_run() -> None:
         return never.status
 
     assert run_with_client(scenario) == "pending"
+
+
+def test_methods_block_in_a_thread_without_an_event_loop() -> None:
+    def endpoint(client: Any) -> Any:
+        future = client.submit(abs, client.scatter(-7))
+        return future.result(), client.gather([future]), len(wait(future).done)
+
+    async def on_second_loop(client: Any) -> Any:
+        return await client.submit(abs, -8).result()
+
+    async def scenario(client: Any) -> Any:
+        return await asyncio.to_thread(endpoint, client), await asyncio.to_thread(asyncio.run, on_second_loop(client))
+
+    assert run_with_client(scenario) == ((7, [7], 1), 8)
+
+
+def test_methods_are_awaitable_while_the_loop_is_stopped() -> None:
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        client: Any = loop.run_until_complete(Client(n_workers=1, threads_per_worker=1, asynchronous=True))
+        try:
+            assert loop.run_until_complete(client.submit(abs, -7).result()) == 7
+        finally:
+            loop.run_until_complete(client.close())

@@ -128,11 +128,12 @@ def csv_after(call, folder):
 
 
 @pytest.mark.parametrize("build", [store_after, parquet_after, csv_after])
-def test_the_function_before_a_writer_is_killed(client, folder, call, build):
+def test_a_writer_does_not_begin_after_its_function_has_finished(client, folder, call, build):
     futures = client.compute([build(call, folder)])
     until(call.has_begun)
     client.cancel(futures)
-    call.assert_killed()
+    call.assert_finishes()
+    wait_for_calls(client)
     assert not os.listdir(folder)
 
 
@@ -296,7 +297,7 @@ def test_cancelling_a_waiting_write_reaches_its_dependents_and_its_inputs(client
     dependent = client.submit(str, future)
     until(source.has_begun)
     future.cancel()
-    source.assert_killed()
+    source.assert_finishes()
     future.retry()
     for each in (future, dependent, client.submit(repr, future)):
         with pytest.raises(FutureCancelledError):
@@ -324,13 +325,25 @@ def test_a_restart_kills_a_writer(client, folder, call, is_cancelled):
 
 
 @pytest.mark.parametrize(("by_address", "how"), [(False, "drop"), (True, "cancel"), (True, "hold")])
-def test_closing_the_client_kills_a_writer(folder, call, by_address, how):
+def test_a_writer_finishes_after_its_client_has_closed(folder, call, by_address, how):
     with LocalCluster(n_workers=1, threads_per_worker=1, dashboard_address=None) as cluster:
         with Client(cluster.scheduler_address if by_address else cluster, set_as_default=False) as client:
             futures = start_csv(client, folder, call)
             if how != "hold":
                 stop(client, futures, how)
-        call.assert_killed()
+        call.assert_finishes()
+    assert values_in(folder) == ["stale"]
+
+
+def test_a_write_waits_for_the_writer_of_a_client_that_has_left(client, folder, call):
+    with Client(client.cluster.scheduler_address, set_as_default=False) as earlier:
+        _futures = start_csv(earlier, folder, call)
+    until(lambda: client._session.rpc("unneeded_calls", is_closing=False))
+    with Client(client.cluster.scheduler_address, set_as_default=False) as later:
+        ending = let_end_soon(client, call)
+        wait(later.compute(rows("new").to_csv(folder / "*.csv", index=False, compute=False)))
+        ending.result()
+    assert (call.events(), values_in(folder)) == (["begin", "end"], ["new"])
 
 
 def test_a_bag_finishes_its_file_with_the_functions_that_feed_it(client, folder, call):

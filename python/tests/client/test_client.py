@@ -175,19 +175,21 @@ def report_and_sleep(processes: Queue) -> None:
     time.sleep(600)
 
 
-def test_cancelling_a_task_kills_its_process(client: Client) -> None:
+def test_stopping_a_cancelled_task_kills_its_process(client: Client) -> None:
     processes = Queue(client=client)
     future = client.submit(report_and_sleep, processes)
     process = processes.get(timeout=60)
     future.cancel()
+    client.stop_unneeded_calls()
     until(lambda: not is_running(process))
 
 
-def test_releasing_a_task_kills_its_process(client: Client) -> None:
+def test_stopping_a_released_task_kills_its_process(client: Client) -> None:
     processes = Queue(client=client)
     future = client.submit(report_and_sleep, processes)
     process = processes.get(timeout=60)
     future.release()
+    client.stop_unneeded_calls()
     until(lambda: not is_running(process))
 
 
@@ -425,6 +427,7 @@ def cancel_another() -> str:
     with contextlib.suppress(TimeoutError):
         endless.result(timeout=1)
     endless.cancel()
+    get_client().stop_unneeded_calls()
     return "went on"
 
 
@@ -454,6 +457,7 @@ def cancel_one_that_crashes(folder: Path) -> str:
         with contextlib.suppress(TimeoutError):
             crashing.result(timeout=0.5)
     crashing.cancel()
+    get_client().stop_unneeded_calls()
     until(lambda: not is_running(int(started_file.read_text())))
     return "went on"
 

@@ -9,7 +9,7 @@ import pytest
 from nodes import Nodes
 from waiting import until
 
-from starling import ActorRestartedWarning, Client, KilledWorker, SchedulerPlugin, StarlingError, get_client, wait
+from starling import ActorRestarted, Client, KilledWorker, SchedulerPlugin, StarlingError, get_client, wait
 from starling._client.scheduler_process import start_handler
 
 pytestmark = pytest.mark.own_cluster
@@ -74,8 +74,9 @@ def test_a_plugin_observes_and_survives_its_process(nodes: Nodes) -> None:
         until(lambda: ("news", {"n": 1}) in seen(client))
         with pytest.raises(KilledWorker):
             client.run_on_scheduler(os._exit, 1)
-        with pytest.warns(ActorRestartedWarning):
-            assert ("news", {"n": 1}) not in seen(client)
+        with pytest.raises(ActorRestarted):
+            seen(client)
+        assert ("news", {"n": 1}) not in seen(client)
         before = client.nthreads()
         nodes.start_worker("b")
         client.wait_for_workers(2)

@@ -1,6 +1,7 @@
-"""What stops, and what finishes, after an error or an interrupt."""
+"""What stops, and what finishes, after an error, an interrupt or a cancellation."""
 
 import asyncio
+import ctypes
 import threading
 import time
 import warnings
@@ -17,7 +18,7 @@ from gated_calls import KILL_SECONDS, Call, fail_after, touch, work, work_on_blo
 from interrupts import interrupted_when
 from waiting import until
 
-from starling import Client, LocalCluster, get_client
+from starling import Client, get_client
 from starling._core import finishing_calls
 from starling.errors import StallWarning
 
@@ -211,18 +212,80 @@ def test_the_error_of_an_awaited_gather_does_not_keep_the_futures(client, call, 
     assert caught.value.__traceback__ is not None
 
 
-def test_a_dropped_future_is_killed(client, call):
-    future = client.submit(work, call)
+def give_up(futures, how):
+    """`futures` is the only list of them."""
+    if how == "drop":
+        futures.clear()
+    else:
+        getattr(futures[0], how)()
+
+
+@pytest.mark.parametrize("how", ["cancel", "release", "drop"])
+def test_the_call_of_a_future_that_is_given_up_finishes(client, call, tmp_path, how):
+    futures = [client.submit(touch, client.submit(work, call), tmp_path / "next")]
     until(call.has_begun)
-    del future
+    give_up(futures, how)
+    call.assert_finishes()
+    run_on_all_slots(client)
+    assert not (tmp_path / "next").exists()
+
+
+@pytest.mark.parametrize("how", ["cancel", "drop"])
+@pytest.mark.parametrize(
+    "submit",
+    [
+        lambda client, call: client.submit(work, call),
+        lambda client, call: client.map(work, [call])[0],
+        lambda client, call: client.compute(dask.delayed(work, pure=True)(call)),
+    ],
+    ids=["submit", "map", "compute"],
+)
+def test_the_same_call_waits_for_one_that_was_given_up(client, call, submit, how):
+    futures = [submit(client, call)]
+    until(call.has_begun)
+    give_up(futures, how)
+    again = submit(client, call)
+    time.sleep(1)
+    assert call.events() == ["begin"]
+    call.let_end()
+    again.result(timeout=60)
+    assert call.events() == ["begin", "end", "begin", "end"]
+
+
+@pytest.mark.parametrize("function_and_argument", [(np.sum, HugeArray()), (time.sleep, 600)], ids=["sum", "sleep"])
+def test_a_cancelled_call_without_effects_is_killed(client, function_and_argument):
+    futures = [client.submit(*function_and_argument, workers=worker, pure=False) for worker in client.nthreads()]
+    until(lambda: all(client.call_stack().values()))
+    client.cancel(futures)
+    run_on_all_slots(client)
+
+
+def hold_the_gil(call):
+    call.note("begin")
+    ctypes.PyDLL(None).pause()
+
+
+def test_a_write_does_not_wait_for_a_function_that_holds_the_gil(client, call, tmp_path):
+    frame = dd.from_pandas(pd.DataFrame({"x": [1]}), npartitions=1)
+    frame.to_csv(tmp_path / "first-*.csv")
+    future = client.submit(hold_the_gil, call)
+    until(call.has_begun)
+    future.cancel()
+    frame.to_csv(tmp_path / "second-*.csv")
+    assert call.is_running()
+    client.stop_unneeded_calls()
     call.assert_killed()
 
 
-def test_a_cancellation_kills_also_after_an_interrupted_gather(client, call):
-    future = client.submit(work, call)
-    with interrupted_when(call.has_begun):
-        client.gather([future])
-    future.cancel()
+@pytest.mark.parametrize("how", ["stop", "restart"])
+def test_killing_a_call_kills_its_subtasks(client, call, tmp_path, how):
+    future = client.submit(wait_for_subtask, call, tmp_path / "next")
+    until(call.has_begun)
+    if how == "stop":
+        future.cancel()
+        client.stop_unneeded_calls()
+    else:
+        client.restart()
     call.assert_killed()
 
 
@@ -295,6 +358,8 @@ def test_a_rerun_ends_although_a_second_interrupt_has_hit_the_start_of_a_thread(
 
     rerun = dask.delayed(work, pure=True)(call, 3)
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        # The first submission would start that thread.
+        client._session.has_submitted = True
         with monkeypatch.context() as patch:
             patch.setattr(threading.Thread, "start", start_unless_watcher)
             interrupt(rerun, call, scheduler=client, optimize_graph=False)
@@ -321,16 +386,6 @@ def test_restart_kills_a_finishing_call(client, call):
     interrupt(dask.delayed(work)(call), call)
     client.restart()
     call.assert_killed()
-
-
-@pytest.mark.parametrize("by_address", [False, True])
-def test_closing_the_client_kills_a_finishing_call(call, by_address):
-    with LocalCluster(n_workers=1, threads_per_worker=1, dashboard_address=None) as cluster:
-        with Client(cluster.scheduler_address if by_address else cluster, set_as_default=False) as client:
-            interrupt(dask.delayed(work)(call), call, scheduler=client)
-            time.sleep(KILL_SECONDS)
-            assert call.is_running()
-        call.assert_killed()
 
 
 @pytest.mark.parametrize("first_items", [range(900), [np.zeros(100_000)] * 20], ids=["plain", "arrays"])

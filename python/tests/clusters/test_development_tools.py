@@ -12,6 +12,7 @@ import sys
 import textwrap
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 from debug_editor import DebuggedProcess, Editor, debugging
@@ -74,6 +75,26 @@ def test_coverage_measures_tasks_if_it_is_told_to(tmp_path: Path, concurrency: s
     assert json.loads((tmp_path / "coverage.json").read_text())["files"]["model.py"]["missing_lines"] == missing
 
 
+def test_coverage_keeps_the_later_lines_of_workers_that_began_alike(tmp_path: Path) -> None:
+    body = """
+        for worker, function in zip(client.scheduler_info()["workers"], [model.scale, model.shift]):
+            client.submit(lambda: model.__name__, workers=[worker], pure=False).result()
+            client.submit(function, 1, workers=[worker]).result()
+    """
+    program = write_program(tmp_path, body)
+    program.write_text(program.read_text().replace("n_workers=1", "n_workers=2"))
+    (tmp_path / ".coveragerc").write_text("[run]\nconcurrency = multiprocessing\nparallel = true\ninclude = model.py\n")
+    for arguments in (["run", "job.py"], ["combine"], ["json"]):
+        run_python(tmp_path, "-m", "coverage", *arguments)
+    assert json.loads((tmp_path / "coverage.json").read_text())["files"]["model.py"]["missing_lines"] == []
+
+
+@pytest.mark.parametrize("end_test", [pytest.fail, pytest.skip, pytest.xfail])
+def test_the_outcomes_of_pytest_reach_the_test_from_a_task(client: Client, end_test: Any) -> None:
+    with pytest.raises(end_test.Exception, match="in the task"):
+        client.submit(lambda: end_test("in the task")).result()
+
+
 @pytest.mark.parametrize("options", ["", "processes=False"])
 def test_a_task_stops_at_a_breakpoint_and_does_not_time_out(tmp_path: Path, options: str) -> None:
     program = write_program(tmp_path, "assert client.submit(model.scale, 21, task_timeout=0.2).result() == 42", options)
@@ -86,9 +107,10 @@ def test_a_task_stops_at_a_breakpoint_and_does_not_time_out(tmp_path: Path, opti
     assert "breakpoints in tasks are not hit" not in editor.output
 
 
-def test_cancel_restart_and_close_end_a_task_at_a_breakpoint(tmp_path: Path) -> None:
+def test_stop_restart_and_close_end_a_task_at_a_breakpoint(tmp_path: Path) -> None:
     body = """
-        for number, end in enumerate([lambda: future.cancel(), client.restart, client.close]):
+        stop = lambda: (future.cancel(), client.stop_unneeded_calls())
+        for number, end in enumerate([stop, client.restart, lambda: client.close(timeout=1)]):
             pid = client.submit(os.getpid, pure=False).result()
             future = client.submit(model.scale, number)
             wait_for(f"stopped-{number}")

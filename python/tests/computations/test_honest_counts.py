@@ -121,4 +121,4 @@ def test_a_query_counts_no_inspections_of_its_files(client: Client, tmp_path: Pa
         pd.DataFrame({"station": [1, 2], "rain": number}).to_csv(tmp_path / f"{number}.csv", index=False)
     names = names_of(client, dd.read_csv(f"{tmp_path}/*.csv").groupby("station").rain.mean())
     assert any(name.startswith("scan") for name in names), names
-    assert names.keys().isdisjoint(("fingerprint_file", "find_files", "sample_file", "list files"))
+    assert names.keys().isdisjoint(("fingerprint_file", "find_files", "inspect_file", "sample_file", "list files"))

@@ -31,6 +31,8 @@ def _short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 def client() -> Iterator[Client]:
     with Client(threads_per_worker=2, resources={"gpu": 1}, dashboard_address=None) as client:
         yield client
+        # A call that is in a deadlock never finishes.
+        client.close(timeout=0)
 
 
 class StallWarnings:

@@ -4,7 +4,6 @@ The tests run with `STARLING_STRICT_OPTIMIZATIONS=1`, unless they use the fixtur
 """
 
 import pickle
-import sys
 import warnings
 
 import dask
@@ -195,11 +194,6 @@ def test_a_cancellation_passes_through_a_fast_path():
 
     with pytest.raises(FutureCancelledError):
         shortcuts.call_shortcut(cancel, int, "1")
-
-
-def test_a_worker_without_the_mechanism_falls_back_silently(monkeypatch):
-    monkeypatch.delitem(sys.modules, "starling._fallbacks")
-    assert shortcuts.call_shortcut(fail, int, "1") == 1
 
 
 # Odd but valid data.

@@ -114,14 +114,17 @@ if __name__ == "__main__":
 def changed_dask(tmp_path_factory):
     """What a program observes with an edited copy of the installed Dask, which its workers use too."""
     folder = tmp_path_factory.mktemp("changed")
-    shutil.copytree(Path(dask.__file__).parent, folder / "dask", ignore=shutil.ignore_patterns("tests", "__pycache__"))
+    # Elsewhere, the copy would count as the program's own code, whose variables workers compare.
+    installed = folder / "site-packages"
+    ignore = shutil.ignore_patterns("tests", "__pycache__")
+    shutil.copytree(Path(dask.__file__).parent, installed / "dask", ignore=ignore)
     for name, pattern, replacement in EDITS:
-        path = folder / "dask" / "dataframe" / name
+        path = installed / "dask" / "dataframe" / name
         text, count = re.subn(pattern, replacement, path.read_text())
         assert count, pattern
         path.write_text(text)
     (folder / "program.py").write_text(PROGRAM)
-    paths = os.pathsep.join([str(folder), str(Path(starling.__file__).parents[1])])
+    paths = os.pathsep.join([str(installed), str(Path(starling.__file__).parents[1])])
     options = {"cwd": folder, "env": os.environ | {"PYTHONPATH": paths}, "stdout": subprocess.PIPE}
     return json.loads(subprocess.run([sys.executable, "program.py"], check=True, **options).stdout)
 

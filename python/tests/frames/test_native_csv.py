@@ -5,7 +5,6 @@ import gzip
 import io
 import logging
 import lzma
-import pickle
 import warnings
 import zipfile
 
@@ -14,16 +13,11 @@ import dask.dataframe as dd
 import pandas as pd
 import pytest
 from frame_comparison import strict_difference
-from test_native_pickles import ReleasedUnpickler
 
 import starling
 from starling._dask_compat.frames import csv_read
 from starling._frames.compute import outcomes
-from starling._frames.plan.costs import CostModel
-from starling._frames.plan.nodes import PlanRequest
-from starling._frames.run.loop import make_plan
 from starling._frames.tasks import csv_tasks
-from starling._protocol import serialization
 
 pytestmark = pytest.mark.full_program
 
@@ -266,12 +260,3 @@ def test_a_date_parser_of_pandas_2_gets_the_dates(tmp_path):
     assert csv_tasks.block_reader(read, ["d"]) is not read.function
     read = read._replace(options=read.options | {"date_parser": pd.to_datetime})
     assert csv_tasks.block_reader(read, ["d"]) is read.function
-
-
-def test_workers_of_protocol_10_can_read_blocks(tmp_path):
-    total = dd.read_csv(write(tmp_path, HEADER + ROWS), parse_dates=["day"]).day.max()
-    table, *_ = make_plan(PlanRequest([total.expr], CostModel(0), is_result=True)).translator.tables.values()
-    ((function, number, task, part),) = table.calls([field for field in table.fields if field.key == "day"])
-    head, *buffers = serialization.dumps(function)
-    partition = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()(number, task(), part)
-    assert pickle.loads(pickle.dumps(partition, 5)).column(0)[1].as_py() == pd.Timestamp("2024-02-02")

@@ -249,11 +249,12 @@ def test_a_merge_may_have_more_partitions_than_it_asks_for(tables, tmp_path):
     with mode("off"):
         dd.from_pandas(SALES, 2).to_parquet(tmp_path / "wide", write_index=False)
     merged = tables["csv"].merge(dd.read_parquet(tmp_path / "wide")[["shop"]], npartitions=1)
-    assert merged.optimize().npartitions > 1
+    sizes = merged.groupby("shop").size(split_out=True)
+    assert sizes.optimize().npartitions > 1
     with mode("on"):
-        found = merged.shop.value_counts().compute()
+        found = sizes.compute()
     with mode("off"):
-        assert strict_difference({"seen": found}, {"seen": merged.shop.value_counts().compute()}) is None
+        assert strict_difference({"seen": found}, {"seen": sizes.compute()}) is None
 
 
 def test_require_warns_if_only_tasks_give_the_order(tables):

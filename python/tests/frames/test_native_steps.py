@@ -58,7 +58,7 @@ BY_TASKS = {
     "format of each file": lambda f: f.assign(day=dd.to_datetime(f.day, errors="coerce")),
     "dtype of one file": lambda f: f.n.where(f.n < 30),
     "map": lambda f: f.k.map({0: 10, 1: 20}, meta=("k", "int64")),
-    "labels": lambda f: f[["n", "k"]].apply(lambda row: row.n * row.name, axis=1, meta=(None, "int64")),
+    "rows": lambda f: f[["n", "k"]].std(axis=1),
     "after a join": lambda f: (lambda it: it.n.groupby(it.s.str.upper()).sum())(f.merge(f[["k"]], on="k")),
 }
 

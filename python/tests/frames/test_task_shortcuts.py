@@ -140,8 +140,8 @@ def test_a_step_of_a_query_parses_times(tmp_path):
 
 
 @pytest.mark.full_program
-def test_a_journal_keeps_dasks_tasks(replaced, monkeypatch):
-    monkeypatch.setattr(task_shortcuts, "has_journal", lambda: True)
+def test_a_journal_of_an_earlier_release_keeps_dasks_tasks(replaced, monkeypatch):
+    monkeypatch.setattr(task_shortcuts, "has_plan", lambda version: False)
     PROGRAMS["parse_times"](events()).compute()
     assert not replaced
 

@@ -21,7 +21,6 @@ from submitted import on_submit
 from starling import Client, TaskTimeout, get_worker
 from starling._dask_compat.releases import version_of
 from starling._graph.fusion import find_groups
-from starling._graph.target import TargetCluster
 
 pytestmark = pytest.mark.own_cluster
 
@@ -163,11 +162,6 @@ def test_steps_are_fused_only_if_their_annotations_are_equal(client: Client, cal
             blocks = blocks + 1
     assert client.get(blocks.dask, blocks.__dask_keys__()) == [4]
     assert len(calls) == 3
-
-
-def test_limits_turn_fusion_off_during_an_upgrade(client: Client, calls: list[bytes], monkeypatch: Any) -> None:
-    monkeypatch.setattr(TargetCluster, "counts_steps", lambda _: False)
-    assert (run_chain(client, int, increment, retries=1), len(calls)) == (1, 2)
 
 
 def test_dasks_setting_disables_fusion(client: Client, calls: list[bytes]) -> None:

@@ -55,9 +55,6 @@ class OfflineTarget(TargetCluster):
     def expected_threads(self) -> int:
         return 2
 
-    def counts_steps(self) -> bool:
-        return True
-
     def best_order(self, ends: bytes, inputs: bytes) -> Sequence[int]:
         self.requests.append((list(array.array("I", ends)), list(array.array("I", inputs))))
         return self.order

@@ -174,9 +174,9 @@ def test_the_work_stops_with_its_future(client, source, kind, how):
         futures.clear()
     else:
         getattr(futures[0], how)()
-    source.first.assert_killed()
-    source.second.assert_killed()
     wait_until_released(client)
+    source.first.assert_finishes()
+    source.second.assert_finishes()
 
 
 @each_deferral
@@ -205,12 +205,12 @@ def test_running_calls_finish_if_the_future_is_dropped_after_an_interrupt(client
 
 
 @each_deferral
-def test_a_cancellation_kills_also_after_an_interrupt(client, source, kind):
+def test_a_call_finishes_after_an_interrupt_and_a_cancellation(client, source, kind):
     future = start(client, source, kind)
     with interrupted_when(source.has_begun):
         client.gather(future)
     future.cancel()
-    source.first.assert_killed()
+    source.first.assert_finishes()
 
 
 @pytest.mark.parametrize("build", [large_frame, staged_shuffle])

@@ -100,6 +100,6 @@ def test_a_function_in_a_shuffles_read_is_not_repeated_by_its_consumer(
     ]
     graph = TaskGraph(exchange | {task.key: task for task in tasks}, [("consumer", 0)], options={"retries": retries})
     session = types.SimpleNamespace(keys=types.SimpleNamespace(are_sent=False))
-    target: Any = types.SimpleNamespace(session=session, counts_steps=lambda: True)
+    target: Any = types.SimpleNamespace(session=session)
     inline_reads(graph, target)
     assert (("read", 0) not in graph.nodes) is is_inlined

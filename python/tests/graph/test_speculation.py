@@ -160,10 +160,11 @@ def test_copies_stay_a_small_share_of_the_tasks(act: Any, tmp_path: Path) -> Non
     assert len(processes_of(tmp_path / "log")) <= 5 + 2
 
 
-def test_a_cancellation_ends_both_processes(client: Client, act: Any, tmp_path: Path) -> None:
+def test_stopping_a_call_ends_both_processes(client: Client, act: Any, tmp_path: Path) -> None:
     future = submit_after_sibling(client, act, *[FOREVER] * 9)
     until(lambda: len(processes_of(tmp_path / "log")) > 1)
     future.cancel()
+    client.stop_unneeded_calls()
     until(lambda: not any(map(is_running, processes_of(tmp_path / "log"))))
 
 

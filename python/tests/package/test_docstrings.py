@@ -130,6 +130,8 @@ def test_example(name: str, client: starling.Client) -> None:
     report: list[str] = []
     outcome = doctest.DocTestRunner(verbose=False, optionflags=doctest.ELLIPSIS).run(example, out=report.append)
     client.datasets.clear()
+    # The example of `restart_workers` may restart that process, whose old handle would fail the next example.
+    client._scheduler_process = None
     assert outcome.failed == 0, "".join(report)
 
 

@@ -78,8 +78,9 @@ def test_the_report_on_generated_posts_equals_a_count_by_one_reader(tmp_path):
 
 @pytest.mark.slow
 def test_the_report_reads_a_spreadsheets_file_and_prints_no_control_characters(tmp_path):
-    posts = '1;1;"a\r\nb";2020-01-02 10:00;7;<é\x1b[2J>\r\n2;2;5" disk;;;\r\n;;;;;\r\n'
-    (tmp_path / "posts.csv").write_bytes((HEADER.replace(",", ";").upper() + posts).encode("utf-8-sig"))
+    posts = '1;1;"a\r\nb";2020-01-02 10:00;7.0;<é\x1b[2J>\r\n  \r\n2;2;5" disk;;;\r\n;;;;;\r\n'
+    text = "My posts\r\n" + HEADER.replace(",", ";").upper() + posts
+    (tmp_path / "posts.csv").write_bytes(text.encode("utf-8-sig"))
     rows = rows_of(report_on(tmp_path / "posts.csv"))
     assert [rows[label] for label in ("question", "answer", "2020-01", "é?[2J")] == [[1, 7], [1, 0], [1], [1]]
 
@@ -87,7 +88,15 @@ def test_the_report_reads_a_spreadsheets_file_and_prints_no_control_characters(t
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "problem"),
-    [("a,b\n1,2\n", "has no header with"), (HEADER, "no posts"), (HEADER + "1,1,,,many,\n", "not an integer")],
+    [
+        ("a,b\n1,2\n", "has no header with"),
+        (HEADER, "no posts"),
+        (HEADER + '1,1,"a\nb",,3,\n2,1,,,1.000,\n', "line 4: Score is '1.000', which is not an integer"),
+        (HEADER + "1,1,,,3,\nTotal,1,,,3,\n", "line 3: Id is 'Total', so this row is no post"),
+        (HEADER + "1,1,,01/02/2024,3,\n", "line 2: CreationDate is '01/02/2024', which is not a date"),
+        (HEADER + "1,1,x,2024-01-02,5,<a>\n2,1\n", "line 3: the row has fewer fields"),
+        (HEADER + '1,1,x,2024-01-02,5,<a>\n2,1,"x\na,b,c,d,e",2024-01-0', "line 3: the row has fewer fields"),
+    ],
 )
 def test_the_report_names_what_is_invalid_with_a_file(tmp_path, content, problem):
     (tmp_path / "posts.csv").write_text(content)

@@ -63,3 +63,16 @@ def test_getting_started_prints_what_it_shows(monkeypatch: pytest.MonkeyPatch, t
     link, *printed = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, text=True).splitlines()
     assert link.startswith("http://")
     assert printed == re.findall(r"# prints (.+)", script)
+
+
+@pytest.mark.full_program
+def test_the_nightly_job_prints_what_it_shows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    page = (PACKAGE.parent / "docs" / "nightly-jobs.md").read_text()
+    script = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+    (tmp_path / "job.py").write_text(script)
+    monkeypatch.setenv("PYTHONPATH", str(PACKAGE))
+    printed = subprocess.check_output([sys.executable, "job.py"], cwd=tmp_path, text=True).splitlines()
+    assert printed == re.findall(r"# prints (.+)", script)
+    rejects = (tmp_path / "rejects" / "2026-03-03.csv").read_text().splitlines()
+    assert rejects[1:] == ["5,soon,9.00,no date", "6,04.03.2026,-3.00,no positive amount"]
+    assert '"line": 3' in (tmp_path / "rejects" / "2026-03-03.json").read_text()

@@ -281,7 +281,7 @@ def test_an_error_that_an_earlier_release_has_stored_loads() -> None:
     line = share.__code__.co_firstlineno + 2
     cause = pickle.dumps((pickle.dumps(ZeroDivisionError("by zero"), 5), [(__file__, line, "share")], b""), 5)
     stored = pickle.dumps((b"", [("<string>", 0, "<module>")], cause), 5)
-    error = errors.unpack(errors.RAISED, "Odd: no share", stored)
+    error = error_format.unpack(errors.RAISED, "Odd: no share", stored)
     assert (type(error), str(error), type(error.__cause__)) == (errors.TaskError, "Odd: no share", ZeroDivisionError)
     frame = error.__cause__.__traceback__.tb_frame
     assert (frame.f_lineno, frame.f_code.co_firstlineno) == (line, line - 2)

@@ -16,6 +16,7 @@ PACKAGE = Path(starling.__file__).parent
 ERROR_NAMES = {"error", "exc", "exception", "failure", "cause", "decline", "problem"}
 TEXT_TESTS = {"startswith", "endswith", "find", "index", "count", "search", "match", "fullmatch", "findall"}
 ALLOWED = {
+    "f'{type(worker).__name__!r} object has no attribute'": "the error of `delattr` has no `obj`",
     "kind.value": "the classifier",
     "'__main__'": "an error of pickle",
     "'scipy backend'": "an error of xarray",

@@ -49,6 +49,8 @@ OTHERS = {
     "_memfd": ("create",),
     "_memory": ("check_room",),
     "_profile": ("sample",),
+    "_protocol.journal.loading": ("find_intact", "load", "unpickle"),
+    "_protocol.journal.records": ("Extent",),
     "_query": ("Query",),
     "_session": ("Failure",),
     "client": ("LocalCluster",),
@@ -82,7 +84,7 @@ RELEASED = pickles_of(SENT) | pickles_of(OTHERS) | pickles_of(SENT_IN_PROTOCOL_1
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("module", ["_calls", "_async", "_client.frame_tables"])
+@pytest.mark.parametrize("module", ["_calls", "_async", "_client.frame_tables", "_protocol.journal.loading"])
 def test_a_released_name_loads_before_the_package_is_imported(module: str) -> None:
     (pickled, *_) = pickles_of({module: (SENT | OTHERS | SENT_IN_PROTOCOL_10)[module]})
     script = f"import pickle; pickle.loads({pickled!r})"

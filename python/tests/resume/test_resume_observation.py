@@ -336,6 +336,23 @@ def test_another_working_directory_is_refused_unless_the_job_has_moved(
     assert (job.run(function)[1], (job.folder / "new/rows").read_text()) == (0, "0\n")
 
 
+def test_the_same_call_in_another_folder_is_another_task(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+    read = job.wrap(by_value("def f(): return open('name').read()"))
+    log = job.folder / "log"
+    for name in ("north", "south"):
+        (job.folder / name).mkdir()
+        (job.folder / name / "name").write_text(name)
+    for names, calls in [(("north", "south"), 4), (("south", "north"), 0)]:
+        log.write_text("")
+        with Client(job.cluster, resume=job.folder / "journal") as client:
+            for name in names:
+                with monkeypatch.context() as patch:
+                    patch.chdir(job.folder / name)
+                    assert client.submit(read, 0).result() == name
+                    assert dask.delayed(read)(1).compute(scheduler=client) == name
+        assert log.stat().st_size == calls
+
+
 def test_a_lost_record_of_a_task_invalidates_its_dependents(job: Job) -> None:
     def program(client: Client) -> Any:
         large = client.submit(by_value("def f(): return open(path).read() * 10**7"), os.fsencode(job.folder), 0)

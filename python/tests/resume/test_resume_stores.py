@@ -41,6 +41,7 @@ from test_resume_files import (  # noqa: F401
     test_text_files_continue,
 )
 from test_resume_outputs import ALL_ROWS, Project
+from test_resume_overwrites import test_a_failed_overwrite_keeps_the_old_table  # noqa: F401
 
 from starling import ResumeError, get_client
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import itertools
 import operator
 import pickle
@@ -23,12 +22,11 @@ from dask._task_spec import cull
 from dask.core import flatten
 from dask.graph_manipulation import bind, clone
 from submitted import on_submit
-from test_native_pickles import ReleasedUnpickler
 
 from starling import Client
 from starling._core import open_clients
 from starling._dask_compat import releases
-from starling._dask_compat.exchange import bundle_of, writes_of
+from starling._dask_compat.exchange import writes_of
 from starling._dask_compat.graphs import lower
 from starling._protocol import call_format, serialization
 from starling._shuffle.arrays import grid
@@ -307,15 +305,6 @@ def test_collections_compute_anywhere(client: Client, program: Callable[[], Any]
         collection, earlier, pickle.loads(serialization.dumps_by_value(collection)), scheduler=client
     ):
         assert list(map(repr, result)) == expected
-
-
-@PROGRAMS
-def test_workers_of_protocol_10_can_run_the_tasks(program: Callable[[], Any], is_bundled: bool) -> None:
-    collection = program()
-    graph, keys = dict(collection.dask), list(flatten(collection.__dask_keys__()))
-    head, *buffers = serialization.dumps({key: it for key, it in graph.items() if not (writes_of(it) or bundle_of(it))})
-    loaded = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
-    assert repr(dask.get(graph | loaded, keys)) == repr(dask.get(graph, keys))
 
 
 @pytest.mark.parametrize(("partitions", "max_branch", "count"), [(1, None, 1), (5, None, 5), (40, None, 49), (7, 2, 8)])

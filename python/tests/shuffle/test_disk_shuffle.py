@@ -8,6 +8,7 @@ import pytest
 from pandas.testing import assert_frame_equal
 
 from starling._core import open_clients
+from starling.errors import StarlingError
 
 ROWS = pd.DataFrame({"key": [at * 7 % 20 for at in range(60)], "n": range(60)}, pd.RangeIndex(100, 160, name="row"))
 WAYS = pytest.mark.parametrize(("method", "setting"), [("disk", "tasks"), (None, "disk")])
@@ -58,9 +59,15 @@ def test_bags_get_whole_groups_without_files(client, grouper, count, method, set
     assert found == [(key, [(key, at) for at in range(key, 40, 5)]) for key in range(5)]
 
 
-def test_a_bag_that_was_grouped_before_the_client_warns(nodes, monkeypatch):
+def test_a_bag_that_was_grouped_before_the_client_is_refused(nodes, monkeypatch):
     monkeypatch.setattr(open_clients, "are_open", False)
     groups = db.from_sequence(range(4), npartitions=2).groupby(bool, shuffle="disk")
     nodes.start_worker("only")
-    with nodes.client() as client, pytest.warns(RuntimeWarning, match="create the client first"):
-        assert len(groups.compute(scheduler=client)) == 2
+    with nodes.client() as client, pytest.raises(StarlingError, match="create the client first"):
+        groups.compute(scheduler=client)
+
+
+def test_a_local_cluster_has_one_disk_for_such_a_bag(client, monkeypatch):
+    monkeypatch.setattr(open_clients, "are_open", False)
+    groups = db.from_sequence(range(4), npartitions=2).groupby(bool, shuffle="disk")
+    assert {key: sorted(items) for key, items in groups.compute(scheduler=client)} == {False: [0], True: [1, 2, 3]}

@@ -14,11 +14,11 @@ from pandas.testing import assert_frame_equal
 
 from starling._dask_compat.expressions import AssignPartitioningIndex
 from starling._dask_compat.graphs import Lowered, Task, TaskRef
-from starling._frames import shuffle
 from starling._frames.checks import self_checks
 from starling._protocol import serialization
 from starling._shuffle.frames import hashing, pieces, sizes, tasks
 from starling._shuffle.frames.planning import Capacity, choose_width
+from starling._stored import frame_shuffle
 
 
 class Subclass(pd.DataFrame):
@@ -215,5 +215,6 @@ def test_only_small_targets_share_a_bundle():
 
 def test_the_tasks_of_protocol_10_still_work():
     frame = pd.DataFrame({"x": [1.0, 2.0, 3.0], "_partitions": [1, 0, 1]})
-    shards = shuffle.split(frame, 2, False)
-    assert_frame_equal(shuffle.join(False, shards[1], shards[1]), frame.iloc[[0, 2, 0, 2]])
+    shards = frame_shuffle.split(frame, 2, False)
+    assert b"starling._frames.shuffle" in pickle.dumps(shards)
+    assert_frame_equal(frame_shuffle.join(False, shards[1], shards[1]), frame.iloc[[0, 2, 0, 2]])

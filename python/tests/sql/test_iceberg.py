@@ -53,6 +53,13 @@ def folder(table):
     return Path(table.location().removeprefix("file://"))
 
 
+def hinted(table):
+    """The table's folder, with a version hint that names the catalog's metadata file."""
+    file = Path(table.metadata_location.removeprefix("file://"))
+    file.with_name("version-hint.text").write_text(file.name.removesuffix(".metadata.json"))
+    return folder(table)
+
+
 class DeleteManifestWriter(ManifestWriterV2):
     def content(self):
         return ManifestContent.DELETES
@@ -106,14 +113,14 @@ def commit_file(table, file, content, partition=(), file_format=FileFormat.PARQU
 )
 def test_deleted_and_replaced_rows_are_gone(sql, create, version, transforms):
     table = create(make_rows([0]).schema, version, **transforms)
-    assert sql.open(folder(table)).rows() == []
+    assert sql.open(hinted(table)).rows() == []
     table.append(make_rows(range(4)))
     table.append(make_rows(range(4, 8)))
     table.update_spec().add_identity("is_new").commit()
     table.append(make_rows(range(8, 12)))
     table.delete("id = 9")
     rows = make_rows([n for n in range(12) if n != 9])
-    assert sql.open(folder(table)).rows() == by_id(rows)
+    assert sql.open(hinted(table)).rows() == by_id(rows)
     assert sql.row("SELECT count(*), count(town) FROM t") == (11, 9)
     assert sql.files_read("id = 1") == 1
     check_random_filters(sql, rows, str(transforms))
@@ -134,10 +141,10 @@ def test_columns_are_matched_by_field_id(sql, create):
         table.update_schema().add_column((parent[0], "y"), LongType()).commit()
     value = {"z": 1, "y": None}
     expected = {"id": 1, "c": 10, "a": 20, "s": value, "l": [value], "m": [("k", value)], "gone": None}
-    assert sql.open(folder(table)).rows() == [expected]
+    assert sql.open(hinted(table)).rows() == [expected]
     assert sql.ids("a = 20 AND gone IS NULL AND s.z = 1") == [1]
     table.append(pa.Table.from_pylist([{**expected, "id": 2**40}], table.schema().as_arrow()))
-    assert sql.open(folder(table)).rows() == by_id(table.scan().to_arrow())
+    assert sql.open(hinted(table)).rows() == by_id(table.scan().to_arrow())
     assert sql.ids("id < 5") == [1]
 
 
@@ -148,7 +155,7 @@ def test_files_from_hive_lack_ids_and_partition_columns(sql, create, tmp_path):
     table.add_files([str(tmp_path / "outside.parquet")])
     commit_file(table, write_file(table, {"id": [2]}, [1]), DataFileContent.DATA, [8])
     table.update_schema().rename_column("old", "new").commit()
-    assert sql.open(folder(table)).rows() == [{"id": 1, "new": "x", "k": 7}, {"id": 2, "new": None, "k": 8}]
+    assert sql.open(hinted(table)).rows() == [{"id": 1, "new": "x", "k": 7}, {"id": 2, "new": None, "k": 8}]
 
 
 def test_a_moved_table_has_its_earlier_snapshots(sql, create, tmp_path):
@@ -157,7 +164,7 @@ def test_a_moved_table_has_its_earlier_snapshots(sql, create, tmp_path):
     first, metadata = table.current_snapshot(), table.metadata_location
     table.manage_snapshots().create_tag(first.snapshot_id, "audit").commit()
     table.overwrite(pa.table({"id": [2]}))
-    moved = folder(table).rename(tmp_path / "moved 100%")
+    moved = hinted(table).rename(tmp_path / "moved 100%")
     assert sql.open(moved).ids() == [2]
     time = datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=first.timestamp_ms)
     for option in f"version {first.snapshot_id}", "version audit", f"timestamp '{time}'", f"metadata_file '{metadata}'":
@@ -175,7 +182,7 @@ def test_rows_are_deleted_by_position(sql, create):
     for paths, positions in ([one, one, two], [0, 3, 1]), ([one, one], [2, 3]):
         deletes = write_file(table, {"file_path": paths, "pos": positions}, [2147483546, 2147483545])
         commit_file(table, deletes, DataFileContent.POSITION_DELETES)
-    assert sql.open(folder(table)).ids() == sorted(table.scan().to_arrow()["id"].to_pylist()) == [1, 4, 6, 7]
+    assert sql.open(hinted(table)).ids() == sorted(table.scan().to_arrow()["id"].to_pylist()) == [1, 4, 6, 7]
     assert sql.row("SELECT count(*) FROM t") == (4,)
 
     body = bytes.fromhex("d1d33964") + BitMap64([1, 2]).serialize()
@@ -183,7 +190,7 @@ def test_rows_are_deleted_by_position(sql, create):
     path.write_bytes(b"PFA1" + blob)
     place = {"referenced_data_file": two, "content_offset": 4, "content_size_in_bytes": len(blob)}
     commit_file(table, (path, 2), DataFileContent.POSITION_DELETES, file_format=FileFormat.PUFFIN, **place)
-    assert sql.open(folder(table)).ids() == [1, 4, 7]
+    assert sql.open(hinted(table)).ids() == [1, 4, 7]
     path.write_bytes(b"PFA1" + blob[:-5] + b"\x01" + blob[-4:])
     with pytest.raises(StarlingError, match="no valid deletion vector"):
         sql.ids()
@@ -196,10 +203,10 @@ def test_keys_delete_the_earlier_rows_of_their_partition(sql, create):
     keys = write_file(table, {"name": ["a", None]}, [2])
     commit_file(table, keys, DataFileContent.EQUALITY_DELETES, [1], equality_ids=[2])
     table.append(pa.table({"id": [6], "name": ["a"], "k": [1]}))
-    assert sql.open(folder(table)).ids() == [3, 4, 5, 6]
+    assert sql.open(hinted(table)).ids() == [3, 4, 5, 6]
     table.update_spec().remove_field("k").commit()
     commit_file(table, write_file(table, {"id": [3, 5]}, [1]), DataFileContent.EQUALITY_DELETES, equality_ids=[1])
-    assert sql.open(folder(table)).ids() == [4, 6]
+    assert sql.open(hinted(table)).ids() == [4, 6]
     assert sql.ids("k = 1") == [6]
     assert sql.row("SELECT count(*) FROM t") == (2,)
     assert sql.files_read() == 5
@@ -214,11 +221,11 @@ def test_unsupported_features_are_named_in_the_error(sql, create):
                 make(folder(table) / part)
     commit_file(table, write_file(table, {"id": [2]}, [1]), DataFileContent.DATA, [2], FileFormat.ORC)
     with pytest.raises(StarlingError, match="file format orc is not supported"):
-        sql.open(folder(table)).rows()
+        sql.open(hinted(table)).rows()
     newest = max((folder(table) / "metadata").glob("*.json"))
     shutil.copy(newest, newest.with_name(f"{newest.name[:5]}-rival.metadata.json"))
     with pytest.raises(StarlingError, match="option metadata_file"):
-        sql.open(folder(table))
+        sql.open(hinted(table))
 
 
 def test_partition_columns_and_all_fields_of_a_struct_can_be_dropped(sql, create):
@@ -228,7 +235,7 @@ def test_partition_columns_and_all_fields_of_a_struct_can_be_dropped(sql, create
     table.update_spec().remove_field("k").commit()
     table.update_schema().delete_column("k").add_column(("s", "y"), LongType()).delete_column("s.x").commit()
     table.append(pa.table({"id": [2], "s": [{"y": 4}]}))
-    assert sql.open(folder(table)).rows() == [{"id": 1, "s": {"y": None}}, {"id": 2, "s": {"y": 4}}]
+    assert sql.open(hinted(table)).rows() == [{"id": 1, "s": {"y": None}}, {"id": 2, "s": {"y": 4}}]
     assert sql.ids("id = 1") == [1]
 
 
@@ -237,10 +244,10 @@ def test_deletes_in_a_promoted_partition_are_rejected(sql, create):
     table = create(rows.schema, k="identity")
     table.append(rows)
     table.update_schema().update_column("k", LongType()).commit()
-    assert sql.open(folder(table)).ids("k = 2") == [1]
+    assert sql.open(hinted(table)).ids("k = 2") == [1]
     commit_file(table, write_file(table, {"id": [1]}, [1]), DataFileContent.EQUALITY_DELETES, [2], equality_ids=[1])
     with pytest.raises(StarlingError, match="partition column k has a promoted type"):
-        sql.open(folder(table))
+        sql.open(hinted(table))
 
 
 def test_a_file_is_read_whatever_size_its_manifest_has(sql, create):
@@ -249,7 +256,7 @@ def test_a_file_is_read_whatever_size_its_manifest_has(sql, create):
     commit_file(table, file, DataFileContent.DATA)
     for ids in [1], [2], [1, 2] * 50:
         write_file(table, {"id": ids}, [1])[0].rename(path)
-        assert sql.open(folder(table)).ids() == sorted(table.scan().to_arrow()["id"].to_pylist()) == sorted(ids)
+        assert sql.open(hinted(table)).ids() == sorted(table.scan().to_arrow()["id"].to_pylist()) == sorted(ids)
         assert sql.row("SELECT count(*), max(id) FROM t") == (len(ids), max(ids))
 
 
@@ -268,7 +275,7 @@ def test_a_manifest_list_of_version_1_needs_no_counts(sql, create):
     with write_manifest_list(1, output, snapshot.snapshot_id, None, None, "deflate") as writer:
         writer.add_manifests(manifests)
     table.transaction().upgrade_table_version(2).commit_transaction()
-    assert sql.open(folder(table)).rows() == by_id(rows)
+    assert sql.open(hinted(table)).rows() == by_id(rows)
     assert sql.ids("k = 'b'") == [2]
     assert sql.files_read("k = 'b'") == 1
 
@@ -285,7 +292,7 @@ def test_files_that_lack_a_column_have_its_initial_default(sql, create):
     value, stored = {"x": 1, "y": 8}, {"x": 3, "y": None}
     last = {"id": 3, "s": stored, "l": [stored], "m": [("k", stored)], "n": None, "text": "b"}
     table.append(pa.Table.from_pylist([last], table.schema().as_arrow()))
-    assert sql.open(folder(table)).rows() == [
+    assert sql.open(hinted(table)).rows() == [
         {"id": 1, "s": value, "l": [value], "m": [("k", value)], "n": 7, "text": "a"},
         {"id": 2, "s": None, "l": [], "m": [], "n": 7, "text": "a"},
         last,
@@ -300,7 +307,9 @@ def test_relative_paths_begin_where_the_location_does(sql, tmp_path, monkeypatch
     pq.write_table(pa.table({"id": [1]}), "outside.parquet")
     with SqlCatalog("test", uri="sqlite:///:memory:", warehouse="lake") as catalog:
         catalog.create_namespace("db")
-        catalog.create_table("db.t", pa.schema({"id": pa.int64()}), "lake/t").add_files(["outside.parquet"])
+        table = catalog.create_table("db.t", pa.schema({"id": pa.int64()}), "lake/t")
+        table.add_files(["outside.parquet"])
+        hinted(table)
     assert sql.open(tmp_path / "lake/t").ids() == [1]
     with pytest.raises(StarlingError, match=r"relative path outside the table \(outside\.parquet\)"):
         sql.open((tmp_path / "lake/t").rename(tmp_path / "moved")).ids()

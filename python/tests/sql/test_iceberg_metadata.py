@@ -6,7 +6,6 @@ import datetime
 import gzip
 import json
 import os
-import shutil
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,9 +21,6 @@ from sql_session import Session
 from starling import StarlingError, Table
 
 pytestmark = pytest.mark.full_program
-
-SHORT_LOG = {"write.metadata.previous-versions-max": "2"}
-PRUNED_LOG = {**SHORT_LOG, "write.metadata.delete-after-commit.enabled": "true"}
 
 
 @pytest.fixture
@@ -51,15 +47,17 @@ def local(uri: str) -> Path:
 
 
 def read(sql: Session, table: IcebergTable | Path, **options: object) -> list[int]:
-    location = table if isinstance(table, Path) else local(table.location())
-    result = sql.client.sql("SELECT * FROM t ORDER BY 1", t=Table(location, **options)).to_arrow()
+    """Reads a table by its catalog's metadata file, or a folder by itself."""
+    if not isinstance(table, Path):
+        return read(sql, local(table.location()), **{"metadata_file": table.metadata_location, **options})
+    result = sql.client.sql("SELECT * FROM t ORDER BY 1", t=Table(table, **options)).to_arrow()
     return list(result.column(0).to_pylist())
 
 
 def check_needs_metadata_file(sql: Session, table: IcebergTable, reason: str, expected: list[int]) -> None:
     with pytest.raises(StarlingError, match=f"{reason}.*option metadata_file"):
-        read(sql, table)
-    assert read(sql, table, metadata_file=table.metadata_location) == expected
+        read(sql, local(table.location()))
+    assert read(sql, table) == expected
 
 
 def rename_as_hadoop(table: IcebergTable) -> Path:
@@ -84,8 +82,8 @@ def test_metadata_in_another_directory_must_be_named(
     table.append(rows(1, 2, 3))
     first = table.metadata.current_snapshot_id
     table.delete("id = 2")
-    check_needs_metadata_file(sql, table, "no metadata file", [1, 3])
-    assert read(sql, table, metadata_file=table.metadata_location, version=first) == [1, 2, 3]
+    check_needs_metadata_file(sql, table, "version-hint", [1, 3])
+    assert read(sql, table, version=first) == [1, 2, 3]
     for part in "db", "db/t/data":
         with pytest.raises(StarlingError, match="data file of an Iceberg table"):
             read(sql, tmp_path / part / "", format="parquet")
@@ -100,28 +98,13 @@ def test_plain_files_with_uuids_are_not_taken_for_iceberg(sql: Session, tmp_path
     assert read(sql, tmp_path) == read(sql, tmp_path / "data") == [1]
 
 
-@pytest.mark.parametrize(("place", "reason"), [("elsewhere", "is newer than all"), ("db/t/log", "was written after")])
-def test_metadata_that_has_moved_must_be_named(
-    sql: Session, catalog: SqlCatalog, tmp_path: Path, place: str, reason: str
-) -> None:
+def test_the_rows_of_a_failed_commit_are_not_read(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, 1)
-    first = table.metadata.current_snapshot_id
-    age(tmp_path / "db")
-    table.transaction().set_properties({"write.metadata.path": f"{tmp_path}/{place}"}).commit_transaction()
-    table.overwrite(rows(9))
-    check_needs_metadata_file(sql, table, reason, [9])
-    assert read(sql, table, version=first) == [1]
-
-
-def test_moved_metadata_is_noticed_by_data_in_another_directory(
-    sql: Session, catalog: SqlCatalog, tmp_path: Path
-) -> None:
-    table = create(catalog, 1, **{"write.data.path": f"{tmp_path}/rows"})
-    assert read(sql, table) == [1]
-    age(tmp_path)
-    table.transaction().set_properties({"write.metadata.path": f"{tmp_path}/log"}).commit_transaction()
+    committed = table.metadata_location
     table.append(rows(2))
-    check_needs_metadata_file(sql, table, "is newer than all", [1, 2])
+    # The catalog does not know the newest file, as if the writer had died before its commit.
+    catalog.drop_table("db.t")
+    check_needs_metadata_file(sql, catalog.register_table("db.t", committed), "version-hint", [1])
 
 
 def test_data_in_another_directory_is_read_only_through_its_table(
@@ -134,52 +117,6 @@ def test_data_in_another_directory_is_read_only_through_its_table(
         read(sql, tmp_path / "rows")
 
 
-@pytest.mark.parametrize("new_commits", range(5))
-def test_two_tables_in_one_directory_are_rejected(sql: Session, catalog: SqlCatalog, new_commits: int) -> None:
-    create(catalog, *range(5), **PRUNED_LOG)
-    catalog.drop_table("db.t")
-    table = create(catalog, *range(10, 10 + new_commits), **PRUNED_LOG)
-    check_needs_metadata_file(sql, table, "different tables", list(range(10, 10 + new_commits)))
-
-
-def test_a_renamed_table_shares_its_directory_with_its_successor(sql: Session, catalog: SqlCatalog) -> None:
-    create(catalog, 1, 2, 3)
-    renamed = catalog.rename_table("db.t", "db.old")
-    assert read(sql, renamed) == [1, 2, 3]
-    check_needs_metadata_file(sql, create(catalog, 9), "different tables", [9])
-    check_needs_metadata_file(sql, renamed, "different tables", [1, 2, 3])
-
-
-def test_a_table_that_continues_from_an_older_file_is_rejected(sql: Session, catalog: SqlCatalog) -> None:
-    table = create(catalog, 1)
-    older = table.metadata_location
-    table.append(rows(2))
-    table.append(rows(3))
-    catalog.drop_table("db.t")
-    table = catalog.register_table("db.t", older)
-    table.append(rows(9))
-    check_needs_metadata_file(sql, table, "was written after", [1, 9])
-
-
-def test_the_remains_of_failed_writes_are_ignored(sql: Session, catalog: SqlCatalog) -> None:
-    table = create(catalog, 1, **SHORT_LOG)
-    file = local(table.metadata_location)
-    shutil.copy(file, file.with_name(f"00001-{uuid.uuid4()}.metadata.json"))
-    check_needs_metadata_file(sql, table, "have the same version", [1])
-    file.with_name(f"00002-{uuid.uuid4()}.metadata.json").write_text('{"format-ver')
-    for n in range(2, 7):
-        table.append(rows(n))
-    table.transaction().append(rows(99))
-    assert read(sql, table) == [1, 2, 3, 4, 5, 6]
-
-
-def test_the_copy_order_of_a_tables_files_does_not_matter(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
-    table = create(catalog, 1, 2, 3, **SHORT_LOG)
-    copy = shutil.copytree(local(table.location()), tmp_path / "copy", copy_function=shutil.copy)
-    age(copy / "metadata")
-    assert read(sql, copy) == [1, 2, 3]
-
-
 def test_a_hadoop_table_has_its_highest_version_whatever_the_hint_lags(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, 1, 2, 3)
     log = rename_as_hadoop(table)
@@ -189,29 +126,25 @@ def test_a_hadoop_table_has_its_highest_version_whatever_the_hint_lags(sql: Sess
     (log / "v3.metadata.json").unlink()
     for hint in "1", "2\n", "3", "":
         (log / "version-hint.text").write_text(hint)
-        assert read(sql, table) == [1, 2]
+        assert read(sql, log.parent) == [1, 2]
     (log / "version-hint.text").write_text("4")
     with pytest.raises(StarlingError, match=r"version-hint\.text names 4.*option metadata_file"):
-        read(sql, table)
+        read(sql, log.parent)
 
 
 def test_a_file_after_the_hinted_one_may_be_a_failed_commit(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, 1)
     file = local(table.metadata_location)
     file.with_name("version-hint.text").write_text(file.name.removesuffix(".metadata.json"))
-    assert read(sql, table) == [1]
+    assert read(sql, local(table.location())) == [1]
     table.append(rows(2))
     check_needs_metadata_file(sql, table, "version-hint", [1, 2])
-    table.append(rows(3))
-    assert read(sql, table) == [1, 2, 3]
 
 
-def test_a_later_file_without_a_version_is_rejected(sql: Session, catalog: SqlCatalog) -> None:
+def test_a_metadata_file_may_have_any_name(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, 1, 2)
     file = local(table.metadata_location)
     file.rename(file.with_name("last.metadata.json"))
-    with pytest.raises(StarlingError, match=r"last\.metadata\.json was written after"):
-        read(sql, table)
     for name in "last.metadata.json", "metadata/last.metadata.json":
         assert read(sql, table, metadata_file=name) == [1, 2]
 
@@ -226,7 +159,9 @@ def test_branches_have_the_current_columns_and_tags_their_own(sql: Session, cata
     table.update_schema().rename_column("id", "key").commit()
     for version, column, ids in ("main", "key", [1]), ("dev", "key", [1, 2]), ("audit", "id", [1]), (first, "id", [1]):
         query = f"SELECT * FROM t WHERE {column} > 0 ORDER BY 1"
-        result = sql.client.sql(query, t=Table(local(table.location()), version=version))
+        result = sql.client.sql(
+            query, t=Table(local(table.location()), version=version, metadata_file=table.metadata_location)
+        )
         assert result.to_arrow().to_pydict() == {column: ids}
 
 
@@ -276,7 +211,7 @@ def test_a_delta_table_that_iceberg_has_continued_is_rejected(
     with pytest.raises(StarlingError, match="STORED AS ICEBERG"):
         read(sql, folder)
     assert read(sql, folder, version=0) == [1]
-    assert sql.create(folder, "ICEBERG").ids() == [9]
+    assert sql.create(folder, "ICEBERG", rest=f"OPTIONS (metadata_file '{table.metadata_location}')").ids() == [9]
 
 
 def test_a_copy_of_a_table_that_delta_has_continued_is_read(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ SALES = pd.DataFrame(
     index=pd.Index([4, 5, 6], name="day"),
 )
 ROWS = pa.table(SALES.reset_index())
+ID = 2**62 + 1
 
 
 @pytest.mark.parametrize(
@@ -77,6 +78,29 @@ def test_a_result_is_the_same_in_dask_and_pandas(client: Client, rows: int) -> N
     assert frame.dtypes.equals(expected.dtypes)
     assert client.compute(frame).result().reset_index(drop=True).equals(expected)
     assert client.compute(frame.partitions[-1].gap).result().dtype == expected.gap.dtype
+
+
+@pytest.mark.parametrize("rows", [4, 100_000])
+def test_large_integers_beside_null_keep_their_digits(client: Client, rows: int) -> None:
+    # Only the first partition has a NULL, and only the last has a large value.
+    large = f"CASE WHEN n = {rows - 1} THEN {ID} ELSE nullif(n, 0) END"
+    columns = f'{large} AS "an ""id", -({large}) AS low, ({large})::BIGINT UNSIGNED AS unsigned, nullif(n, 0) AS small'
+    query = client.sql(f"SELECT {columns} FROM t", t=dd.from_dict({"n": range(rows)}, npartitions=2, dtype="int64"))
+    frame = query.to_dask()
+    assert frame.npartitions == (2 if rows > 4 else 1)
+    assert list(frame.dtypes) == ["Int64", "Int64", "UInt64", "float64"]
+    for result in (client.compute(frame).result(), query.to_pandas()):
+        assert result.dtypes.equals(frame.dtypes)
+        assert [result['an "id'].max(), result["low"].min(), result["unsigned"].max()] == [ID, -ID, ID]
+        assert result.isna().sum().tolist() == [1, 1, 1, 1]
+
+
+def test_large_integers_in_lists_and_structs_keep_their_digits(client: Client) -> None:
+    query = client.sql(f"SELECT [id, NULL] AS list, {{'id': id}} AS struct, id FROM (VALUES ({ID}), (NULL)) AS t(id)")
+    first = query.to_pandas().iloc[0]
+    assert (list(first["list"]), first["struct"]) == ([ID, None], {"id": ID})
+    assert query.to_pandas(types_mapper=pd.ArrowDtype)["id"].dtype == pd.ArrowDtype(pa.int64())
+    assert query.to_pandas(integer_object_nulls=True)["id"].tolist() == [ID, None]
 
 
 def test_fetched_rows_are_not_recomputed(client: Client) -> None:

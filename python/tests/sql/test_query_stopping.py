@@ -56,15 +56,10 @@ def test_a_later_fetch_starts_the_query_again(client, tmp_path):
 
 @runs_sql
 @pytest.mark.slow
-def test_a_statement_that_writes_goes_on(client, tmp_path):
-    query = client.sql(f"COPY (SELECT x FROM a) TO '{tmp_path}/out.csv'", a=gated_frame(tmp_path))
-    with interrupted_when((tmp_path / "begun").exists):
-        query.to_pandas()
-    (tmp_path / "go").touch()
-    until(lambda: "finished" in repr(query))
-    assert pd.read_csv(tmp_path / "out.csv")["x"].tolist() == [1, 2, 3]
-    (tmp_path / "out.csv").unlink()
-    query.to_pandas()
+def test_ctrl_c_cancels_a_statement_that_writes(client, tmp_path):
+    with interrupted_when(lambda: is_busy(client)):
+        client.sql(f"COPY ({ENDLESS}) TO '{tmp_path}/out.csv'")
+    until(lambda: not is_busy(client))
     assert not (tmp_path / "out.csv").exists()
 
 

@@ -508,9 +508,8 @@ def test_no_secret_is_logged_shown_or_stored(site: Site) -> None:
     rows = site.client.sql("SELECT * FROM t, generate_series(1, 200000)").to_dask()
     site.client.publish_dataset(large=rows)
     del site.s3.keys[options["key"]]
-    failed = site.client.sql(f"COPY (SELECT * FROM generate_series(1, 9)) TO '{url}.parquet'", storage_options=options)
     with pytest.raises(StarlingError, match="InvalidAccessKeyId") as caught:
-        failed.to_arrow()
+        site.client.sql(f"COPY (SELECT * FROM generate_series(1, 9)) TO '{url}.parquet'", storage_options=options)
     texts = {"messages": "\n".join([*site.messages, str(caught.value)]).encode()}
     tasks = [f"tasks?state={state}" for state in ("memory", "erred")]
     for route in ["overview", *tasks, "outputs", "outputs/largest", "logs", "actors", "scaling", "../../metrics"]:

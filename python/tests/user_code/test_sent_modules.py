@@ -74,6 +74,7 @@ PROJECT = {
                 state["plugin"] = worker.name
     """,
 }
+LARGE = "VALUE = 1\n" + "# A table.\n" * 400_000
 VERSIONED = """
     import os, time, starling
     class Version:
@@ -93,6 +94,19 @@ def versioned(number: int) -> dict[str, str]:
     return {"versioned.py": VERSIONED.format(number), "helper.py": f"NUMBER = {number}"}
 
 
+def checkout(rate: int) -> dict[str, str]:
+    """A package with a data file, and with a submodule that is imported late."""
+    package = """
+        import pathlib
+        from .rates import RATE
+        def total():
+            from . import late
+            return RATE + late.VALUE + int(pathlib.Path(__file__).with_name("table.txt").read_text())
+    """
+    files = {"__init__.py": package, "rates.py": f"RATE = {rate}", "late.py": "VALUE = 10", "table.txt": "100"}
+    return {f"checkout/{name}": text for name, text in files.items()}
+
+
 @pytest.fixture(scope="module")
 def cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     """One worker with one slot, which has the modules of the folder `own`."""
@@ -100,7 +114,8 @@ def cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     write_files(
         nodes.folder / "own", {"same.py": "VALUE = 1", "differing.py": "VALUE = 'worker'", "units/data.txt": ""}
     )
-    write_files(nodes.folder / "own", {"binding.py": "from helper import NUMBER"})
+    write_files(nodes.folder / "own", {"binding.py": "from helper import NUMBER", **checkout(1)})
+    write_files(nodes.folder / "own", {"large_same.py": LARGE, "large_other.py": LARGE})
     try:
         nodes.start_scheduler()
         nodes.start_worker("first", nodes.folder / "own")
@@ -215,26 +230,58 @@ def test_dask_collections(user: UserProgram) -> None:
     assert "No module named 'model'" in user.error_of("future.result()")
 
 
-def test_a_worker_keeps_its_own_copy_and_the_client_warns_once(cluster: Nodes, tmp_path: Path) -> None:
+def test_the_clients_module_replaces_a_different_copy_only_for_its_tasks(cluster: Nodes, tmp_path: Path) -> None:
     files = {"same.py": "VALUE = 1", "differing.py": "VALUE = 'client'", "extra.py": "VALUE = 2"}
-    with user_program(tmp_path, cluster, files) as user:
+    own_value = "__import__('differing').VALUE"
+    with cluster.client() as other, user_program(tmp_path, cluster, files) as user:
+        other.submit(exec, "import differing, same; same.STATE = 3", {}, pure=False).result()
         user.run("import same, differing, extra; client = connect()")
-        assert user.run("client.submit(lambda: (same.VALUE, differing.VALUE)).result()") == [1, "worker"]
-        assert user.run("client.submit(lambda: (differing.VALUE, extra.VALUE)).result()") == ["worker", 2]
-        (warning,) = user.run("client.close(); warned")
-    assert "the worker first uses its own differing (" in warning
+        assert user.run("client.submit(lambda: (same.STATE, differing.VALUE)).result()") == [3, "client"]
+        assert other.submit(eval, own_value, {}, pure=False).result() == "worker"
+        assert user.run("client.submit(lambda: (differing.VALUE, extra.VALUE)).result()") == ["client", 2]
+        assert user.run("client.close(); warned") == []
 
 
-def test_a_warning_if_a_workers_own_module_has_bound_another_version(cluster: Nodes, tmp_path: Path) -> None:
+def test_a_workers_own_module_gets_each_version_of_what_it_imports(cluster: Nodes, tmp_path: Path) -> None:
     files = {"binding.py": "from helper import NUMBER", "helper.py": "NUMBER = 1", "same.py": "VALUE = 1"}
     with user_program(tmp_path, cluster, files) as user:
         user.run("import binding, helper, same; client = connect()")
         submit = "client.submit(lambda: (binding.NUMBER, same.VALUE)).result()"
         assert user.run(submit) == [1, 1]
         write_files(tmp_path, {"helper.py": "NUMBER = 222"})
-        user.run(f"importlib.reload(helper); importlib.reload(binding); {submit}")
-        (warning,) = user.run("client.close(); warned")
-    assert "has imported its own binding with another version of helper" in warning
+        assert user.run(f"importlib.reload(helper); importlib.reload(binding); {submit}") == [222, 1]
+        assert user.run("client.close(); warned") == []
+
+
+def test_an_old_checkout_keeps_the_parts_that_are_not_sent(cluster: Nodes, tmp_path: Path) -> None:
+    with cluster.client() as other, user_program(tmp_path, cluster, checkout(2)) as user:
+        own_total = "__import__('checkout').total()"
+        assert other.submit(eval, own_total, {}, pure=False).result() == 111
+        user.run("import checkout; client = connect()")
+        shutil.rmtree(tmp_path / "checkout")
+        assert user.run("client.submit(checkout.total).result()") == 112
+        assert other.submit(eval, own_total, {}, pure=False).result() == 111
+
+
+def test_a_client_keeps_the_workers_equal_copy_while_another_hides_it(cluster: Nodes, tmp_path: Path) -> None:
+    with (
+        user_program(tmp_path / "one", cluster, {"differing.py": "VALUE = 'client'"}) as one,
+        user_program(tmp_path / "two", cluster, {"differing.py": "VALUE = 'worker'"}) as two,
+    ):
+        for user in (one, two):
+            user.run("import differing; client = connect()")
+        one.run("client.register_worker_callbacks(lambda: differing.VALUE)")
+        for user, value in [(one, "client"), (two, "worker")] * 2:
+            assert user.run("client.submit(lambda: differing.VALUE, pure=False).result()") == value
+        one.run("client.unregister_worker_plugin(*client.submit(lambda: list(get_worker().plugins)).result())")
+
+
+def test_a_different_copy_of_a_module_that_is_too_large_to_send_is_refused(cluster: Nodes, tmp_path: Path) -> None:
+    files = {"large_same.py": LARGE, "large_other.py": f"{LARGE}VALUE = 2"}
+    with user_program(tmp_path, cluster, files) as user:
+        user.run("import large_other, large_same; client = connect()")
+        assert user.run("client.submit(lambda: large_same.VALUE).result()") == 1
+        assert "module large_other (" in user.error_of("client.submit(lambda: large_other.VALUE).result()")
 
 
 def test_what_is_not_the_users_source_is_not_sent(cluster: Nodes, tmp_path: Path) -> None:
@@ -254,8 +301,6 @@ def test_what_is_not_the_users_source_is_not_sent(cluster: Nodes, tmp_path: Path
         assert user.run("client = connect(); client.submit(lambda: editable.__name__).result()") == "editable"
         for name in ("beside", "huge", "installed", "linked", "vendored"):
             assert f"No module named '{name}', which" in user.error_of(f"client.submit(lambda: {name}).result()")
-        (warning,) = user.run("warned")
-        assert "exceed 4 MiB (the largest is huge)" in warning
         assert user.run("logged") == ["sending modules to workers that lack them: editable"]
 
 
@@ -367,8 +412,7 @@ def test_a_local_cluster_gets_only_modules_that_it_cannot_find(tmp_path: Path) -
         user.run("import helper, versioned; client = Client(n_workers=1, threads_per_worker=1)")
         assert user.run("client.submit(versioned.number).result(), logged") == [1, []]
         write_files(tmp_path, {"helper.py": "NUMBER = 222"})
-        assert user.run("importlib.reload(helper); client.submit(versioned.number).result()") == 1
-        assert "helper was reloaded, but the workers keep" in user.run("warned.pop()")
+        assert user.run("importlib.reload(helper); client.submit(versioned.number).result(), logged") == [222, []]
         assert user.run("client.restart(); client.submit(versioned.number).result()") == 222
         user.run(f"sys.path.append({str(tmp_path / 'src')!r}); import late")
         assert user.run("client.submit(lambda: late.VALUE).result(), warned") == [4, []]

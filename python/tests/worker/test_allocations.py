@@ -90,6 +90,7 @@ def test_a_device_is_free_after_a_cancellation_a_crash_and_a_retry(client: Clien
     until(lambda: (tmp_path / "a").exists() and (tmp_path / "b").exists())
     waiting = client.submit(fail_twice, resources=GPU, retries=1)
     cancelled.cancel()
+    client.stop_unneeded_calls()
     (device,) = waiting.result()
     (tmp_path / "b").unlink()
     assert {device, holder.result()} == {"3", "5"}

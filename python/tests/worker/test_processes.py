@@ -59,6 +59,7 @@ def test_a_command_ends_with_the_process_of_its_task(client: Client, tmp_path: P
     future = client.submit(start_a_command, tmp_path / "process", crashes)
     command = read_pid(tmp_path / "process")
     future.cancel()
+    client.stop_unneeded_calls()
     until(lambda: has_exited(command))
 
 

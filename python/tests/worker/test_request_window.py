@@ -128,7 +128,7 @@ def test_a_part_of_a_call_needs_no_place_and_waits_no_longer_than_that_call(monk
     assert admitted([*calls, part]) == [True, False, True]
 
 
-def test_a_pause_holds_the_writes_of_an_unneeded_task_but_not_its_reads(monkeypatch):
+def test_a_pause_holds_no_call_of_an_unneeded_task(monkeypatch):
     entry = object()
     monkeypatch.setitem(task_keys.calls_by_thread, 7, entry)
     monkeypatch.setitem(unneeded.tasks, 7, entry)
@@ -137,8 +137,8 @@ def test_a_pause_holds_the_writes_of_an_unneeded_task_but_not_its_reads(monkeypa
     read = gates.Ticket(gates.GateGroup(), limits.REQUESTS_MAX, True, math.inf, task_thread=7)
     write = dataclasses.replace(read, writes=True)
     assert not gate.is_paused_for(read)
-    assert gate.is_paused_for(write)
-    assert dataclasses.replace(write, deadline=0).is_unneeded()
+    assert not gate.is_paused_for(write)
+    assert gate.is_paused_for(dataclasses.replace(write, task_thread=8))
 
 
 class Clock:

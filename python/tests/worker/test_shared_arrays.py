@@ -135,6 +135,7 @@ def test_a_result_needs_neither_the_gil_nor_the_life_of_its_process(warm_client:
     process = int(first.result()[0])
     os.kill(process, signal.SIGKILL)
     holding.cancel()
+    warm_client.stop_unneeded_calls()
     assert warm_client.submit(np.min, second).result() == process
 
 

@@ -85,7 +85,7 @@ def node() -> Iterator[Node]:
     )
     worker_socket.close()
     node = Node(node_socket, memory, spans, profiles)
-    node.connection.put(wire.HELLO, 0, b"{}")
+    node.connection.put(wire.HELLO, 0, b'{"finishes_writes": true}')
     node.connection.put(wire.PROFILE, 0, b"", worker_profiles.detach())
     node.connection.put(wire.PREFETCH, 0, b"", os.dup(memory))
     node.connection.put(wire.AHEAD, 0, b"", worker_spans)

@@ -53,6 +53,7 @@ def test_a_long_task_delays_no_earlier_result_and_can_be_cancelled() -> None:
         futures = client.map(stop_at, range(3_000))
         assert [future.result(timeout=60) for future in futures[:2_000]] == list(range(2_000))
         futures.pop(2_000).cancel()
+        client.stop_unneeded_calls()
         assert client.gather(futures) == [*range(2_000), *range(2_001, 3_000)]
 
 

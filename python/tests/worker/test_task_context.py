@@ -117,12 +117,13 @@ def sleep_once_started(path: Path, seconds: float) -> None:
 
 
 @pytest.mark.parametrize(("seconds", "survives"), [(0.1, True), (600, False)])
-def test_a_cancelled_task_has_a_grace_period(client: Client, tmp_path: Path, seconds: float, survives: bool) -> None:
+def test_a_stopped_call_has_a_grace_period(client: Client, tmp_path: Path, seconds: float, survives: bool) -> None:
     # On an overloaded machine, a short task may miss the period.
     for path in (tmp_path / str(number) for number in range(5)):
         future = client.submit(sleep_once_started, path, seconds, workers="worker-0")
         until(lambda path=path: path.exists() and path.read_text())
         future.cancel()
+        client.stop_unneeded_calls()
         path.with_suffix(".cancelled").touch()
         wait(client.submit(abs, 0, workers="worker-0", pure=False))
         if is_running(int(path.read_text())) == survives:

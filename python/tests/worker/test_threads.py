@@ -354,6 +354,7 @@ if __name__ == "__main__":
     client = starling.Client(processes=False)
     endless = client.submit(lambda: (starling.Event("c").set(), time.sleep(3600)))
     starling.Event("c").wait()
+    os.environ["DASK_STARLING__CLOSE_TIMEOUT"] = "0"
     print("ended")
 """
 
@@ -372,6 +373,7 @@ def test_the_process_of_the_program_stays_as_it_is(tmp_path: Path) -> None:
 
 UNFINISHED = """
 import os, sys, numpy, scipy.fft, starling
+os.environ["DASK_STARLING__CLOSE_TIMEOUT"] = "0"
 
 def transform():
     try:

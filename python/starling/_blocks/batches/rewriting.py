@@ -22,7 +22,6 @@ from starling._blocks.graph.forms import Compiler
 from starling._blocks.graph.table import TaskTable
 from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 from starling._dask_compat.lazy_tasks import BatchTask
-from starling._declines import OLDER_NODE, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import TargetCluster
@@ -42,9 +41,6 @@ def batch_small_tasks(graph: TaskGraph, target: TargetCluster, compiler: Compile
     """Replaces `graph.nodes`, and updates `graph.native`."""
     layer_bytes = find_layer_bytes(graph)
     if count_small_tasks(graph, layer_bytes) < _SMALL_TASKS_MIN:
-        return
-    if not target.speaks_v13():
-        note_decline(OLDER_NODE)
         return
     fusible = fusible_keys(graph, target)
     if not fusible:

@@ -39,15 +39,11 @@ def load() -> ctypes.CDLL:
     return library
 
 
-def has_kernel(name: str) -> bool:
-    return is_dry_run() or hasattr(load(), f"starling_{name}")
-
-
 def find_kernel(name: str) -> Callable[..., int]:
     """A function of the library that takes pointers and small integers. In a dry run, it does nothing."""
     if is_dry_run():
         return lambda *_: 0
-    require(has_kernel(name), "the node is of an earlier release, which lacks this kernel")
+    require(hasattr(load(), f"starling_{name}"), "the node is of an earlier release, which lacks this kernel")
     kernel: Callable[..., int] = getattr(load(), f"starling_{name}")
     return kernel
 

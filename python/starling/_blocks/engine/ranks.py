@@ -36,7 +36,7 @@ def select(block: Block, axes: Sequence[int], find_ranks: RankFinder, members: A
     whole_length = math.prod(block.shape[axis] for axis in axes)
     length = whole_length if members is None else len(members)
     is_short = length * block.dtype.itemsize <= _NETWORK_BYTES_MAX
-    if is_short and block.size >= _NETWORK_SERIES_MIN * whole_length and library.has_kernel("select_ranks"):
+    if is_short and block.size >= _NETWORK_SERIES_MIN * whole_length:
         values, counts = _select_by_network(passes.view_of(block), axes, find_ranks, members)
     elif members is None:
         values, counts = _select_by_sort(block, axes, find_ranks)

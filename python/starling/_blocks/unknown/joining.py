@@ -12,7 +12,6 @@ from starling._blocks.unknown.grouping import Group, NeighborGrouper
 from starling._blocks.unknown.tasks import Tasks
 from starling._dask_compat.flat_tasks import FlatTask, Pattern
 from starling._dask_compat.graphs import Task, TaskRef
-from starling._declines import OLDER_NODE, note_decline
 from starling._graph.call_lists import compile_pattern
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
@@ -29,9 +28,6 @@ def join_neighbors(graph: TaskGraph, target: TargetCluster) -> None:
     grouper = NeighborGrouper(tasks, fusible_keys(graph, target))
     groups = grouper.find_groups(layers)
     if not groups:
-        return
-    if not target.speaks_v13():
-        note_decline(OLDER_NODE)
         return
     joiner = _Joiner(tasks)
     joined = {}

@@ -297,8 +297,6 @@ class DebuggingMethods(ClientBase):
         outcomes = {name: max(by_id[id] for id in ids[name]) for name in names}
         if raise_for_error and (late := [name for name in names if outcomes[name] != "OK"]):
             raise TimeoutError(f"the workers {late} have left, or have not restarted after {timeout} s")
-        if self._session.program_watch is not None:
-            self._session.program_watch.note_restart()
         if self.cluster is not None:
             self.cluster._import_script()
         return outcomes

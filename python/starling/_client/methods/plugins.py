@@ -54,7 +54,8 @@ class PluginMethods(ClientBase):
         Exception
             Whatever `setup` raised on a current worker. No plugin is then registered under this name.
         StarlingError
-            A current worker cannot fetch the plugin. No plugin is then registered under this name.
+            A current worker cannot fetch the plugin, or `setup` has failed when another of its processes repeated it.
+            No plugin is then registered under this name.
 
         Examples
         --------
@@ -90,14 +91,16 @@ class PluginMethods(ClientBase):
                 raise errors.StarlingError(
                     f"the worker {lacking[0]} cannot fetch the plugin {name!r}: register it again"
                 )
+            if has_plugin:
+                if _needs_restart(plugin):
+                    self._session.rpc("retire_processes")
+                self._session.rpc("start_processes")
+                # The setup may have failed in one of the other processes.
+                self._check_plugin(id)
         except BaseException:
             with contextlib.suppress(errors.StarlingError, TimeoutError):
                 self._session.rpc("unregister_plugin", _UNREGISTER_TIMEOUT_SECONDS, name=id)
             raise
-        if has_plugin and _needs_restart(plugin):
-            self._session.rpc("retire_processes")
-        if has_plugin:
-            self._session.rpc("start_processes")
         self._subscriptions.refresh_keys()
         return _statuses(has_plugin)
 
@@ -211,7 +214,8 @@ class PluginMethods(ClientBase):
     def _store_plugin(self, plugin: Any, name: str, id: str, is_idempotent: bool) -> Any:
         """Adds a plugin to the registry. Returns the `id` now registered under its name, and the `workers` count."""
         # `install` loads the plugin itself, so that it can report a missing module.
-        pieces = list(map(pickle.PickleBuffer, serialization.dumps(plugin)))
+        description = _host.describe_registration(worker["id"] for worker in self._session.rpc("workers"))
+        pieces = [*map(pickle.PickleBuffer, serialization.dumps(plugin)), description]
         code, install = self._session.code, everywhere.pickle_call(_host.install, (name, id, pieces), {})
         # A plugin retains its modules itself, but not the process of its environment.
         setup = code.embed(install, code.environment is not None)

@@ -134,7 +134,7 @@ class ResultMethods(ClientBase):
 
     @event_loop.awaitable
     def stop_unneeded_calls(self) -> None:
-        """Kills the calls that are still finishing after an error, an interrupt or a cancellation. All results stay.
+        """Kills the running calls of this client's cancelled, dropped and failed computations. All results stay.
 
         Such a call belongs to a task that nothing needs any longer. It is left to finish, since it may be writing a
         file, and that file stays half written if you stop it. With `processes=False` it cannot be stopped.

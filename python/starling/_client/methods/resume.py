@@ -10,7 +10,6 @@ from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
 from starling._protocol.event_format import JOURNAL_TOPIC
 from starling._resume.hooks import launcher
-from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -62,8 +61,6 @@ class ResumeMethods(ClientBase):
         self._subscriptions.add(JOURNAL_TOPIC, job.handle_event)
         if (environment := self._session.code.environment) is not None:
             job.note_setup("the environment of the workers", environment)
-        if type(self.cluster) is not LocalCluster:
-            job.old_workers.watch(self._session)
 
     def _close_journal(self) -> None:
         if self._job is not None and self._job is not launcher.job:

@@ -29,8 +29,9 @@ class RunMethods(ClientBase):
 
         A worker has several processes, and one of them provides the result. If the call succeeds there, it is replayed
         in the others until :meth:`restart`: immediately in idle processes, and before the next task in busy and new
-        ones. Tasks therefore see any state that the call sets up. For workers that join later, see
-        :meth:`register_worker_callbacks`. For a call that must not be repeated, see :meth:`run_once`.
+        ones. Tasks therefore see any state that the call sets up. A repetition never removes, replaces or truncates a
+        file. If it fails, so does this method, or else this client's tasks in that process. For workers that join
+        later, see :meth:`register_worker_callbacks`. For a call that must not be repeated, see :meth:`run_once`.
 
         Parameters
         ----------
@@ -69,7 +70,7 @@ class RunMethods(ClientBase):
     def run_once(
         self, function: Callable[..., Any], *args: Any, workers: Iterable[str] | None = None, **kwargs: Any
     ) -> dict[str, Any]:
-        """Like :meth:`run`, but in only one process per worker, for calls with side effects such as deleting files.
+        """Like :meth:`run`, but in only one process per worker, for calls with side effects such as starting a server.
 
         Parameters
         ----------

@@ -163,6 +163,9 @@ class SubmitMethods(ClientBase):
         else:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
         task = session.find(key)
+        if task and not is_named and (salt := session.code.salt_for_variables(task, function.head, arguments)):
+            key = function.key([*arguments[0], salt], arguments[1])
+            task = session.find(key)
         # A resubmitted input keeps its key, but the existing task may still fail with the old input.
         if (
             task
@@ -275,7 +278,7 @@ class SubmitMethods(ClientBase):
     ) -> list[Future]:
         has_keys = keys.count(None) < len(keys)
         with paused_gc():
-            batches = iter(()) if has_keys else self._plain_batches(function, calls, kwargs)
+            batches = iter(()) if has_keys else self._plain_batches(function, calls, kwargs, pure)
             ahead = _pickle_ahead(function, batches, calls, kwargs)
             batches = itertools.chain(ahead.batches, batches)
             futures = self._submit_plain(function, calls, batches, pure, options, resumable) if ahead.batches else []
@@ -287,18 +290,25 @@ class SubmitMethods(ClientBase):
         return futures
 
     def _plain_batches(
-        self, function: call_format.PickledFunction, calls: list[Any], kwargs: Any
+        self, function: call_format.PickledFunction, calls: list[Any], kwargs: Any, pure: bool
     ) -> Iterator[list[bytes]]:
         """The pickled arguments of the leading calls, while they are plain data."""
         session = self._session
         session.check()
         (head,), _ = function.call(([b""], []))
-        # Only single calls can wait for an unneeded one with their key.
-        if len(head) >= _SHARED_FUNCTION_BYTES_MIN or session.finishing.exist():
+        if len(head) >= _SHARED_FUNCTION_BYTES_MIN:
             return
         needs_code = session.code.is_needed()
         for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
             if needs_code and session.code.may_refer(pickles):
+                return
+            # Only single calls get another key if an earlier task has read other values of variables.
+            may_differ = pure and needs_code and session.code.may_read_changes(function.head)
+            if may_differ and session.find_all(function.keys(pickles)):
+                return
+            # Only single calls can wait for an unneeded one with their key.
+            may_repeat = pure and (session.finishing.may_exist or session.finishing.has_new_drops)
+            if may_repeat and session.finishing.has_any_of(function.keys(pickles)):
                 return
             yield pickles
 

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from starling import _os, errors
+from starling._core import closing
 from starling._core.addresses import is_ticket
 from starling._core.session import Session
 from starling._protocol import wire
@@ -111,9 +112,8 @@ class Companion:
         _has_started = True
         self.session = Session(self.connection)
         self.session.no_sql_reason = self.hello.get("no_sql_reason")
-        self.session.finishing.is_supported = "finishes_calls" in self.hello
-        self.session.writes.is_supported = "finishes_writes" in self.hello
-        self.session.counts_tasks = "counts_tasks" in self.hello
+        self.session.finishing.lists_other_jobs = "lists_unneeded_calls" in self.hello
+        self.session.counts_tasks = True
         self.is_viewer = bool(self.hello.get("is_viewer"))
         """True if the companion has only a viewer ticket."""
         threading.Thread(target=self._read, name="starling-reader", daemon=True).start()
@@ -151,6 +151,11 @@ class Companion:
                 f"{find_binary()} speaks version {response.get('protocol')} of the protocol and this package version "
                 f"{wire.PROTOCOL}: install both from the same build"
             )
+        # Release 0.5.0 has added requests, and this field, without changing the version of the protocol.
+        if "finishes_writes" not in response:
+            raise errors.VersionMismatch(
+                f"{find_binary()} is older than 0.5.0: install the program and this package from the same release"
+            )
         return response
 
     def _usage_error(self) -> str | None:
@@ -167,7 +172,7 @@ class Companion:
 
     def close(self) -> None:
         """Disconnects, and shuts down the cluster if the companion started it."""
-        self.session.lose("this client was closed: create a new one")
+        self.session.lose(closing.CLOSED)
         self.connection.close()
         _os.wait_or_kill(self._process, _EXIT_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
 

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import cloudpickle
 
+from starling._code.folder_tracker import working_directory
 from starling._core.thread_frames import current_frames
 from starling._protocol.call_format import StandIn
 from starling._settings.nodes import LOCAL_DIRECTORY as LOCAL_DIRECTORY
@@ -43,6 +44,9 @@ class ClientProgram(NamedTuple):
     """The name of that file, if it was run by `python -m`."""
     uses_stand_in: bool
     """True if it has called `as_distributed`."""
+    working_directory: str
+    id: str
+    """Tells the processes of this cluster from other workers that join it."""
 
     @classmethod
     def of_this_process(cls, python_path: str = "") -> ClientProgram:
@@ -61,7 +65,8 @@ class ClientProgram(NamedTuple):
         elif main is not None:
             # Tasks may return objects of the script's classes.
             sys.modules.setdefault(MAIN_IN_TASKS, main)
-        return cls(path, list(map(str, sys.argv)), script and os.path.abspath(script), module, StandIn.is_used)
+        argv, script = list(map(str, sys.argv)), script and os.path.abspath(script)
+        return cls(path, argv, script, module, StandIn.is_used, working_directory(), os.urandom(16).hex())
 
     def environment(self) -> dict[str, str]:
         """The environment variables that pass this description to worker processes."""

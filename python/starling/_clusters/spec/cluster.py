@@ -25,9 +25,10 @@ from starling._clusters.spec.scaler import SpecScaler
 from starling._clusters.spec.specs import Spec, class_of, worker_names
 from starling._core import event_loop
 from starling._core.durations import deadline, seconds
+from starling._core.sizes import parse_bytes
 from starling._diagnostics import displays, stalls
 from starling._distributed.utils import Status
-from starling.cluster import Adaptive, Cluster, _ScaleResult, parse_bytes
+from starling.cluster import Adaptive, Cluster, _ScaleResult
 from starling.scheduler import Scheduler
 
 _SpecCluster = TypeVar("_SpecCluster", bound="SpecCluster")
@@ -452,7 +453,7 @@ class SpecCluster(Cluster):
 
     # Shutdown.
 
-    def close(self, timeout: float | None = None) -> Any:
+    def close(self, timeout: float | str | None = None) -> Any:
         """Closes the workers, and then the scheduler.
 
         Parameters

@@ -22,7 +22,7 @@ from starling._clusters.deploy.companion import Companion, find_binary
 from starling._clusters.deploy.shared_imports import SharedImports
 from starling._clusters.takeover.status import TakeoverStatus
 from starling._clusters.takeover.target import BridgeSettings, CandidateScheduler, is_closed
-from starling._core import addresses, dataset_names
+from starling._core import addresses, closing, dataset_names
 from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._diagnostics import stalls, versions
@@ -272,7 +272,10 @@ class Takeover:
         try:
             if self.companion is not None:
                 self._warn_of_datasets()
-                self.companion.close()
+                try:
+                    closing.let_calls_finish(self.session, None, ends_cluster=False)
+                finally:
+                    self.companion.close()
         finally:
             with contextlib.suppress(OSError):
                 self._socket.sendall(order if self._status.secret else b"")

@@ -13,6 +13,7 @@ _ARRAYS: Final = "dask.array.core"
 _PARQUET: Final = "dask.dataframe.io.parquet.arrow"
 GET_BLOCK: Final = RemoteFunction(_ARRAYS, "getter", remote_access.describe_read_block, source_position=0)
 _PUT_BLOCK: Final = RemoteFunction(_ARRAYS, "load_store_chunk", remote_access.describe_write_block, source_position=1)
+_GET_BYTES: Final = RemoteFunction("dask.bytes.core", "read_block_from_file", remote_access.describe_read_bytes)
 _GET_FRAGMENT: Final = RemoteFunction(
     "dask.dataframe.dask_expr.io.parquet",
     "ReadParquetPyarrowFS._fragment_to_table",
@@ -55,11 +56,8 @@ READERS: Final = register(
     _block_reader("dask:getter_inline"),
     _block_reader("dask:getter_nofancy"),
     _reader("dask:file_to_blocks", ReaderSource.OPEN_FILE),
-    _reader(
-        "dask:read_block_from_file",
-        ReaderSource.OPEN_FILE,
-        RemoteFunction("dask.bytes.core", "read_block_from_file", remote_access.describe_read_bytes),
-    ),
+    _reader("dask:read_block_from_file", ReaderSource.OPEN_FILE, _GET_BYTES),
+    _reader("starling:read_records", ReaderSource.OPEN_FILE, _GET_BYTES),
     READ_JSON,
     KnownFunction(
         "dask:ParquetFunctionWrapper",
@@ -127,10 +125,16 @@ _OTHERS: Final = register(
         waiting=Waiting.FOR_STORE,
         store_call=RemoteFunction("odc.loader._builder", "_dask_loader_tyx", remote_access.describe_read_scenes),
     ),
+    # It precedes Dask's check of a partition of `read_json`.
+    KnownFunction("starling:order_columns"),
     # These take one of Dask's readers or writers of Parquet.
     KnownFunction("starling:_read_categories", waiting=Waiting.AS_FIRST_ARGUMENT),
     KnownFunction("starling:_read_part", waiting=Waiting.AS_FIRST_ARGUMENT),
     KnownFunction("starling:write_partition", access=Access.WRITES, waiting=Waiting.AS_FIRST_ARGUMENT),
+    KnownFunction("starling:write_staged", access=Access.WRITES, waiting=Waiting.AS_FIRST_ARGUMENT),
+    # These finish `to_parquet(overwrite=True)`.
+    KnownFunction("starling:_commit_partitions", access=Access.WRITES),
+    KnownFunction("starling:_finish_repeated_overwrite", access=Access.WRITES),
     # It removes the files that earlier attempts of `to_parquet` have left.
     KnownFunction("starling:_finish_write", access=Access.WRITES),
 )

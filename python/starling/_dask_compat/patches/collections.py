@@ -15,7 +15,13 @@ _FRAMES: Final = "dask.dataframe.dask_expr"
 _NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
 _OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engine"
 _DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
-_STALE_FILES: Final = "`to_parquet` with `partition_on` may double the rows of a random source if a worker is lost"
+_MIXED_ROWS: Final = (
+    "after a shuffle of Parquet data, two selections of columns may have their rows in different orders"
+)
+_STALE_FILES: Final = (
+    "a failed `to_parquet` with `overwrite` loses the old files, and one with `partition_on` may double the rows of a "
+    "random source if a worker is lost"
+)
 _NO_P2P: Final = "the method `p2p` fails, so use `tasks`"
 _NO_DISK: Final = "the shuffle method `disk` is refused unless the cluster is a LocalCluster"
 _STAGES: Final = "data may move in several stages"
@@ -41,6 +47,11 @@ def _netcdf_guard(member: str, parameters: str = "self, ...", since: Version = (
 
 def _xarray_overwrite(function: str) -> Patch:
     return Patch(f"xarray.backends.writers:{function}", _WAITS_FOR_STALE, _STALE_WRITE, known_since=(2026, 9))
+
+
+def _file_fusion(cls: str) -> Patch:
+    reason = "keeps files apart if their fusion would change the order of a result"
+    return Patch(f"{_FRAMES}.{cls}._tune_up", reason, _MIXED_ROWS, "self, parent", since=(2025, 4))
 
 
 def _shared_meta(cls: str) -> Patch:
@@ -110,9 +121,9 @@ ROWS: Final[dict[str, Patch]] = {
     # These writers use their target before there is a graph.
     "parquet_overwrite": Patch(
         f"{_FRAMES}.io.parquet:to_parquet",
-        _WAITS_FOR_STALE,
-        _STALE_WRITE,
-        "df, path, ..., append, overwrite",
+        f"{_WAITS_FOR_STALE}, and stages an overwrite",
+        f"{_STALE_WRITE}, and a failed overwrite loses the old files",
+        "df, path, ..., append, overwrite, compute, compute_kwargs",
         in_place=True,
     ),
     "zarr_overwrite": Patch("dask.array.core:to_zarr", _WAITS_FOR_STALE, _STALE_WRITE, in_place=True),
@@ -131,8 +142,8 @@ ROWS: Final[dict[str, Patch]] = {
     # a sort runs tasks.
     "optimize": Patch(
         "dask._expr:FinalizeCompute.optimize",
-        "gives the SQL engine the expressions of `compute`",
-        _NO_ENGINE,
+        "gives the SQL engine the expressions of `compute`, and keeps the order of its results",
+        f"{_NO_ENGINE}, and `dask.compute` may swap the results of different kinds of collections",
         "self",
         since=(2025, 4),
         caller="dask.base:compute",
@@ -214,6 +225,30 @@ ROWS: Final[dict[str, Patch]] = {
         "seeds the sample of a sort independently of the name of its input",
         "the divisions after a sort may depend on whether the SQL engine has computed its input",
     ),
+    # Dask's optimizer has fused the files of a read, and chosen the partitions of shuffles, before there is a graph.
+    "optimize_stages": Patch(
+        "dask._expr:optimize_until",
+        "finds out whether the order of a result depends on the fusion of files",
+        _MIXED_ROWS,
+        "expr, stage",
+        since=(2025, 4),
+        in_place=True,
+    ),
+    "fuse_files": _file_fusion("io.io:BlockwiseIO"),
+    "fuse_arrow_files": _file_fusion("io.parquet:ReadParquetPyarrowFS"),
+    # `read_csv` parses its sample at once, and only the expression of `read_json` says where its partitions come from.
+    "csv_sample": Patch(
+        "dask.dataframe.io.csv:read_pandas",
+        "enlarges a sample that ends within a quoted field",
+        "`read_csv` needs a larger `sample` if its first rows have long fields with line breaks",
+        "reader, urlpath, ..., sample",
+    ),
+    "json_keys": Patch(
+        f"{_FRAMES}.io._delayed:FromDelayed._filtered_task",
+        "matches the keys of `read_json` by name",
+        "as on Dask, `read_json` fails if its files have their keys in different orders",
+        "self, name, index",
+    ),
     # These shorten the construction and optimization of expressions, which precede any graph.
     "tokenize_parquet": Patch(
         f"{_FRAMES}.io.parquet:ReadParquet.__dask_tokenize__",
@@ -259,7 +294,10 @@ ROWS: Final[dict[str, Patch]] = {
         "self, name, index",
     ),
     "parquet_barrier": Patch(
-        f"{_FRAMES}.io.parquet:ToParquetBarrier._layer", "removes the files of earlier attempts", _STALE_FILES, "self"
+        f"{_FRAMES}.io.parquet:ToParquetBarrier._layer",
+        "removes the files of earlier attempts, and commits an overwrite",
+        _STALE_FILES,
+        "self",
     ),
     # The methods `p2p` and `disk` mean `tasks`. `p2p` imports Dask's own scheduler while a graph is built, and the
     # tasks of `disk` no longer say what they shuffle.

@@ -100,6 +100,12 @@ ROWS: Final[dict[str, Patch]] = {
         "omits the script's own handlers while a worker imports it",
         "the script's exit handlers run when a worker's process exits",
     ),
+    "set_up_files": Patch(
+        "builtins:open",
+        "is guarded while a worker runs a set-up, like `io.FileIO`, `Thread.start`, `shutil.rmtree`, and the functions "
+        "of `os` that open, create, remove and rename",
+        applied_by="plugins._file_hooks",
+    ),
     "pool_pickler": Patch(
         "multiprocessing.reduction:ForkingPickler.reducer_override",
         "sends the program's functions to a task's pool by value",
@@ -154,6 +160,6 @@ ROWS: Final[dict[str, Patch]] = {
         "its caller's bytecode to choose the exception",
         applied_by="_distributed",
     ),
-    "pickle_names": Patch("sys:modules", "has the module names that pickles use", applied_by="_pickle_names"),
+    "pickle_names": Patch("sys:modules", "has the module names that pickles use", applied_by="_stored.pickle_names"),
     "main_module": Patch("sys:modules", "has the program's script as `__main__` in workers", applied_by="_worker"),
 }

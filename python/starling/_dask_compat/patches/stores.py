@@ -165,6 +165,12 @@ ROWS: Final[dict[str, Patch]] = {
         since=(2027, 1),
         caller="dask.dataframe.io.csv:_read_csv",
     ),
+    "csv_without_rows": Patch(
+        "dask.dataframe.io.csv:pandas_read_text",
+        "gives an empty block of CSV the dtypes of the others",
+        "as on Dask, `read_csv` may fail for a record that is longer than a block",
+        "reader, b, header, kwargs, dtypes, columns, write_header",
+    ),
     "avro_size_check": _file_copies("dask.bag.avro:read_chunk", _CHECKS_SIZE, "fobj, ..."),
     "parquet_sizes": _file_copies(f"{_PARQUET_READS}:ReadParquetFSSpec._plan", _NOTES_SIZE, None)._replace(
         uses=(f"{_PARQUET_READS}:ReadParquetFSSpec._dataset_info",)

@@ -12,6 +12,7 @@ import numpy as np
 from fsspec.implementations.local import LocalFileSystem
 
 from starling import _os
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat.expressions import Elemwise, InternalsChanged, fused_members
 from starling._dask_compat.frames import CsvRead, from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
@@ -21,7 +22,6 @@ from starling._frames.dtypes import dtypes_of, index_dtypes, same_dtype
 from starling._frames.expressions import REDUCTIONS, Expr, ndim_of, operation_of, walk
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.selectivity import estimate_selectivity
-from starling._frames.settings import has_journal
 from starling._frames.tasks.csv_tasks import csv_bytes
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._frames.translate.categories import CategoryColumn
@@ -51,6 +51,7 @@ HEAVY_OPERATIONS: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
 _LOWERED_HEAVY: Final = {"TreeReduce", "BlockwiseMerge", "BroadcastJoin", "TaskShuffle", "DiskShuffle"}
 """The lowered forms of `HEAVY_OPERATIONS`. Before Dask 2025.4, a scheduler sees only lowered and fused expressions."""
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
+_UNKNOWN_SOURCES: Final = ("FromMap", "FromMapProjectable", "FromGraph", "FromDelayed", "DelayedsExpr", "_DelayedExpr")
 _PENDING_FRAME_BYTES: Final = 2**30
 """For a persisted frame without a finished partition. Its tasks then take longer than the fixed cost of a query."""
 _SMALL_CSV_BYTES: Final = 64 * 2**20
@@ -64,6 +65,9 @@ _SELECTIVITY_MAX: Final = 0.05
 """The engine takes half of pandas' time to return 1% of the rows, about as long for 10%, and twice as long for all."""
 _FED_SHARE_MAX: Final = 0.4
 _SPARE_MEMORY_DIVISOR: Final = 8
+_HELD_PARTITION_BYTES: Final = 100_000_000 // _SPARE_MEMORY_DIVISOR
+"""With this guess, partitions of unknown size are held if the cluster's whole memory could hold them at the 100 MB
+that Dask recommends. Most are far smaller, so a stricter guess would cost many programs the engine."""
 _REMOTE_FILES_MAX: Final = 8
 """The sample for the size of a remote table. Each file costs a request, unless its listing is cached."""
 
@@ -105,7 +109,7 @@ class CostModel:
 
     def _check_operations(self, roots: list[Expr]) -> None:
         self.check_inputs(roots)
-        require(not _is_glance(roots) or has_journal(), "tasks read only the first rows")
+        require(not (_is_glance(roots) and has_plan(PlanVersion.V1)), "tasks read only the first rows")
         operations = set(map(operation_of, walk(roots)))
         sorts_join = "Merge" in operations and operations & {"SortValues", "SetIndex"}
         require(operations & _REDUCING or sorts_join, _ROWS_OF_JOIN if "Merge" in operations else _LARGE_RESULT)
@@ -203,7 +207,7 @@ class CostModel:
         def is_most_input(exprs: Iterable[Expr]) -> bool:
             return 2 * self.input_bytes(exprs) > self.input_bytes([fragment.expr])
 
-        steps = translate.python_steps.steps_for(fragment.names, Evaluation.ALL_ROWS, Evaluation.USER_FUNCTION)
+        steps = translate.python_steps.steps_for(fragment.names, Evaluation.ALL_ROWS)
         if is_most_input([*sources.values(), *(step.expr for step in steps)]):
             require(shuffles and reduces, _HANDOVER)
         # With many distinct values, a round trip through Python costs about as much as the engine gains in a grouping.
@@ -264,12 +268,43 @@ class CostModel:
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
 
+    def held_bytes(self, roots: Iterable[Expr]) -> int:
+        """Like :meth:`input_bytes`, for the memory that the inputs take: unknown partitions count for more, and
+        columns that are not read do not count."""
+        total = 0
+        for leaf in _leaves(roots):
+            operation = operation_of(leaf)
+            if operation in _UNKNOWN_SOURCES and not persisted_futures(leaf) and not _is_csv(leaf):
+                total += int(getattr(leaf, "npartitions", 1)) * _HELD_PARTITION_BYTES
+            else:
+                total += int(self.input_bytes([leaf]) * _share_of_columns(leaf))
+        return total
+
+
+def _is_csv(leaf: Expr) -> bool:
+    with contextlib.suppress(Decline, InternalsChanged):
+        return operation_of(leaf) == "FromMapProjectable" and require_csv(leaf) is not None
+    return False
+
+
+def _share_of_columns(leaf: Expr) -> float:
+    """The share of its files' columns that a read selects."""
+    with contextlib.suppress(Decline, InternalsChanged):
+        if operation_of(leaf) == "ReadParquetFSSpec":
+            all_columns = parquet_dataset(leaf).meta.columns
+        elif _is_csv(leaf):
+            all_columns = require_csv(leaf).sample.columns
+        else:
+            return 1.0
+        return min(max(len(leaf.columns), 1) / max(len(all_columns), 1), 1.0)
+    return 1.0
+
 
 def spare_bytes(client: Client) -> int:
-    """The memory of the cluster that may hold rows only to save time."""
+    """The memory of the cluster that may hold rows only to save time. Until a worker joins, this machine counts."""
     workers = client._select_workers(None)
     limits = [worker["memory_limit"] or _os.memory_limit() // len(workers) for worker in workers]
-    return int(sum(limits)) // _SPARE_MEMORY_DIVISOR
+    return int(sum(limits) or _os.memory_limit()) // _SPARE_MEMORY_DIVISOR
 
 
 def _is_glance(roots: list[Expr]) -> bool:

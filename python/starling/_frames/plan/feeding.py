@@ -9,6 +9,7 @@ from typing import Final
 from starling._dask_compat.expressions import InternalsChanged
 from starling._dask_compat.frames import csv_read, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
+from starling._dask_compat.staged_names import table_folder
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.settings import has_journal
 from starling._frames.translate.rules.persisted import persisted_futures
@@ -19,6 +20,8 @@ _SELECTIONS: Final = ("Head", "Tail", "Partitions", "Loc")
 
 def may_feed(roots: list[Expr], outputs: Iterable[str] = ()) -> bool:
     """False if the computation may change a file that it reads, since the engine reads at other times than Dask's task.
+
+    Also false with a journal, which cannot skip the steps that take their rows from a query.
 
     `outputs` has the beginnings of the paths that it writes, beside those of `to_parquet`.
     """
@@ -33,7 +36,7 @@ def _leaves_inputs_alone(roots: list[Expr], outputs: Iterable[str]) -> bool:
     for write in (step for step in steps if operation_of(step) == "ToParquet"):
         if write.operand("append"):
             return False
-        prefixes.append(os.path.join(write.operand("path"), ""))
+        prefixes.append(os.path.join(table_folder(write.operand("path")), ""))
     sources = [step for step in steps if not step.dependencies()]
     if not all(map(_is_known_source, sources)):
         return False

@@ -6,13 +6,15 @@ import functools
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._frames.convert import Field
 from starling._frames.decline import Reason
 from starling._frames.expressions import Expr, operation_of, optimize_logical, pin_reads, substitute, walk
 from starling._frames.plan.costs import HEAVY_OPERATIONS, CostModel
 from starling._frames.plan.fragment import Fragment
+from starling._frames.read_fusion import keep_apart
 from starling._frames.tasks.file_inspection import FileInspector
-from starling._frames.translate.python_steps import Evaluation, Findings, PythonStep
+from starling._frames.translate.python_steps import Findings, PythonStep
 from starling._frames.translate.rules.persisted import persisted_futures
 from starling._frames.translate.rules.python_calls import MAY_CALL_USERS
 from starling._frames.translate.translator import RULES, PythonTable, Translator
@@ -21,6 +23,19 @@ from starling._frames.write.writing import WritePlan
 
 _REPEATABLE: Final = {*RULES, "FromPandas"} - HEAVY_OPERATIONS - {"FromMapProjectable", *MAY_CALL_USERS}
 """Cheap operations without side effects."""
+
+
+@dataclass
+class HeldPartitions:
+    """What the user's functions have returned for the plans of one request. `run/held_partitions.py` fills it."""
+
+    tables: dict[str, Expr] = field(default_factory=dict)
+    """By the name of each Python table's expression, one that reads the futures of its partitions."""
+    remainder: list[Expr] = field(default_factory=list)
+    """The roots with those replacements, which tasks compute if they take over. Empty while nothing is held."""
+
+    def release(self) -> None:
+        self.tables, self.remainder = {}, []
 
 
 @dataclass(frozen=True)
@@ -35,6 +50,8 @@ class PlanRequest:
     may_wait: bool = True
     """False if the plan runs in the background. It must then have no function of the user, which would be pickled late,
     and run again if tasks take over."""
+    held: HeldPartitions | None = None
+    """Set if tasks may take over from a plan that calls functions of the user."""
     is_optimistic: bool = False
     """True if new self-checks, and perhaps Dask's optimizer, may run beside a query whose result can be discarded."""
     is_optimized: bool = False
@@ -118,8 +135,6 @@ class Plan:
 
     def is_repeatable(self) -> bool:
         """True if the engine's part takes no rows from the user's functions."""
-        if any(step.evaluation is Evaluation.USER_FUNCTION for step in self.python_steps):
-            return False
         return all(map(is_repeatable, walk(table.expr for table in self.python_tables.values())))
 
     def is_client_query(self) -> bool:
@@ -138,10 +153,11 @@ class Plan:
         }
         sources = {table.expr._name for table in tables.values()}
         pinned = pin_reads(item for item in walk(self.roots, sources) if item._name not in sources)
-        roots = substitute([table.expr for table in tables.values()], pinned)
+        roots = substitute([table.expr for table in tables.values()], pinned | self._unfused_reads())
         return fields, PlanRequest(
             roots,
             self.request.costs,
+            held=None if self.request.held is None else HeldPartitions(),
             is_optimized=True,
             upstream_changes=self.request.upstream_changes,
             inspector=self.request.inspector,
@@ -151,7 +167,10 @@ class Plan:
         """The task nodes as Dask's expressions: the roots, with each fragment replaced by its result."""
         # Unless the optimizer has run, it has yet to choose how files are fused.
         shared = walk(fragment.expr for fragment in self.fragments.values()) if self.request.is_optimized else ()
-        return substitute(self.roots, pin_reads(shared) | results)
+        return substitute(self.roots, pin_reads(shared) | self._unfused_reads() | results)
+
+    def _unfused_reads(self) -> dict[str, Expr]:
+        return keep_apart(walk(self.roots)) if self.request.is_optimized and has_plan(PlanVersion.V1) else {}
 
 
 def is_repeatable(expr: Expr) -> bool:

@@ -18,7 +18,6 @@ from starling._frames.translate.group_layout import (
     likely_tree_reduction,
     uncertain_shuffles,
 )
-from starling._frames.translate.python_steps import Evaluation
 from starling._frames.translate.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, PythonTable, Translator
 from starling._frames.write.broadcast_writing import plan_broadcast_write
 from starling._frames.write.join_writing import JoinWritePlan, plan_join_write
@@ -188,17 +187,6 @@ class _Planner:
         steps = self._plan.translator.python_steps
         if not self._request.is_optimized and any(step.needs_layout for step in steps.steps_for(fragment.names)):
             raise Decline(NEEDS_OPTIMIZER)
-        fragments = [fragment, *self._plan.fragments.values()]
-        names = {name for item in fragments for name in item.names}
-        if calls := steps.steps_for(names, Evaluation.USER_FUNCTION):
-            require(self._request.may_wait, _USER_FUNCTIONS)
-            # If a check failed, the functions would run again.
-            require(names.isdisjoint(self._plan.translator.unmatched_checks), "integers that may be missing")
-            sources = {expr._name for expr in walk(it.expr for item in fragments for it in item.python_tables.values())}
-            runs_once = len({step.key for step in calls}) == len(calls) and sources.isdisjoint(
-                it.expr._name for it in calls
-            )
-            require(runs_once, Reason("Python computes the same input", Code.SHARED_INPUT))
 
     def _reject_duplicated_work(self) -> bool:
         """Rejects fragments that share an input with Python tasks. That input would run twice, possibly with different

@@ -14,10 +14,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from fsspec.implementations.local import LocalFileSystem
 
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat.expressions import Elemwise
 from starling._dask_compat.frames import parquet_dataset
 from starling._frames.expressions import Expr, is_expr, operation_of
-from starling._frames.settings import has_journal
 
 _SAMPLE_ROWS: Final = 2048
 _BUFFER_BYTES: Final = 2**16
@@ -34,14 +34,14 @@ def estimate_selectivity(expr: Expr) -> float:
 
 
 def _unfused(expr: Expr) -> Expr:
-    return expr.operand("_expr") if operation_of(expr) == "FusedIO" and not has_journal() else expr
+    return expr.operand("_expr") if operation_of(expr) == "FusedIO" and has_plan(PlanVersion.V1) else expr
 
 
 def _equality_tests(predicate: Expr) -> Iterator[tuple[Expr, Any]]:
     """The series and its accepted values, for each such term of a conjunction."""
     operation = operation_of(predicate)
     # Dask repartitions a mask when it fuses the files of its frame.
-    if operation == "And" or (operation == "Repartition" and not has_journal()):
+    if operation == "And" or (operation == "Repartition" and has_plan(PlanVersion.V1)):
         for term in predicate.dependencies():
             yield from _equality_tests(term)
     elif operation == "EQ" and is_expr(predicate.left) and not is_expr(predicate.right):

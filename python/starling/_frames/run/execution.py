@@ -11,7 +11,8 @@ from starling._frames.checks.self_checks import find_change
 from starling._frames.expressions import Expr
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.nodes import Plan
-from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, ReplanReason
+from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, ReplanReason, TasksReason, UseTasks
+from starling._frames.run import held_partitions
 from starling._frames.run.finishing import are_built_in
 from starling._frames.run.handover import FromEngine, ResultTables
 from starling._frames.run.plan_tables import PlanTables
@@ -29,6 +30,13 @@ from starling.errors import ClusterLost, StarlingError
 
 if TYPE_CHECKING:
     from starling.client import Client
+
+
+def run_unless_repeated(client: Client, plan: Plan) -> FinishedPlan | UseTasks:
+    """Like :func:`run_once`, but leaves the computation to tasks if the plan might call a user's function twice."""
+    if obstacle := held_partitions.find_obstacle(client, plan):
+        return UseTasks(plan, TasksReason.FINDING, obstacle)
+    return run_once(client, plan)
 
 
 def run_once(client: Client, plan: Plan) -> FinishedPlan:
@@ -82,7 +90,7 @@ class _PlanRun:
     def __init__(self, client: Client, plan: Plan) -> None:
         self._client = client
         self._plan = plan
-        self.tables = PlanTables(client, plan, partial(run_once, client))
+        self.tables = PlanTables(client, plan, partial(run_unless_repeated, client))
         self.used_names: set[str] = set()
         """The generated names in the statements of the fragments, once those are built."""
 

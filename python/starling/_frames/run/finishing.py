@@ -83,12 +83,13 @@ def _is_built_in(expr: Expr) -> bool:
         return False
     if operation.startswith(_WORKER_ONLY_PREFIXES) and operation not in _CONVERSIONS:
         return False
-    return all(is_expr(operand) or _is_plain(operand) for operand in expr.operands)
+    return all(is_expr(operand) or is_plain(operand) for operand in expr.operands)
 
 
-def _is_plain(value: object) -> bool:
+def is_plain(value: object) -> bool:
+    """True for an argument that is only data."""
     if type(value) is dict:
-        return all(map(_is_plain, value.items()))
+        return all(map(is_plain, value.items()))
     if type(value) is list or type(value) is tuple or type(value) is set:
-        return all(map(_is_plain, value))
+        return all(map(is_plain, value))
     return isinstance(value, _PLAIN_TYPES) or any(value is dtype for dtype in _DTYPE_CLASSES)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import uuid
 from typing import Any, ClassVar
 
+from toolz import identity  # type: ignore[import-untyped]
+
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, FrameExpr, Task, TaskRef
 from starling._frames import convert
 from starling._frames.expressions import Expr
@@ -45,6 +47,16 @@ class FromEngine(FragmentResult, BlockwiseIO):  # type: ignore[misc]
 
     def _task(self, name: Any, index: int) -> Any:
         return Task(name, convert.to_pandas, self.tables.items[index], self.result_shape)
+
+
+class FromTasks(FragmentResult, BlockwiseIO):  # type: ignore[misc]
+    """The futures of pandas partitions that tasks have computed for a query. See `held_partitions`."""
+
+    _parameters: ClassVar = ["tables", "example", "bounds"]
+    _funcname = "from_tasks"
+
+    def _task(self, name: Any, index: int) -> Any:
+        return Task(name, identity, self.tables.items[index])
 
 
 class ResultTables:

@@ -16,9 +16,10 @@ from starling._frames.convert import Field
 from starling._frames.expressions import Expr, partition_bound
 from starling._frames.plan.nodes import Plan, PlanRequest
 from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, ReplanReason, UseTasks
+from starling._frames.run import held_partitions
 from starling._frames.run.handover import ToEngine, ToEngineWithDtypes
 from starling._frames.run.kept_columns import find_copy, keep_copy
-from starling._frames.run.loop import run_loop
+from starling._frames.run.loop import logger, run_loop
 from starling._frames.run.source_checks import SourcePartitions, check_dtypes
 from starling._frames.translate.rules.persisted import PersistedTable
 from starling._frames.translate.sql import Statement
@@ -36,7 +37,7 @@ more partitions than this, the plan relies on `meta`."""
 class PlanTables:
     """The tables of one run of a plan. `run_plan` runs the plan of an input that Python computes."""
 
-    def __init__(self, client: Client, plan: Plan, run_plan: Callable[[Plan], FinishedPlan]) -> None:
+    def __init__(self, client: Client, plan: Plan, run_plan: Callable[[Plan], FinishedPlan | UseTasks]) -> None:
         self._client = client
         self._plan = plan
         self._run_plan = run_plan
@@ -95,8 +96,8 @@ class PlanTables:
             return
         partition_count = sum(partition_bound(root) for root in request.roots)
         is_small = partition_count <= _CHECKED_PARTITIONS_MAX
-        # Without the check, a wrong `meta` fails the query, and tasks compute everything again. The program notices
-        # that only if the plan calls its functions.
+        # Without the check, a wrong `meta` fails the query, and tasks take over. The `meta` of a user's function is
+        # often wrong.
         checks_dtypes = may_check_dtypes and is_small and not self._plan.is_repeatable()
 
         are_reused = [self._reuse_partitions(name, fields) for name, fields in fields_by_table.items()]
@@ -109,7 +110,7 @@ class PlanTables:
         self, request: PlanRequest, fields_by_table: dict[str, list[Field]], reports_dtypes: bool
     ) -> None:
         """Submits all tables as one graph, so that the tasks which they share run once."""
-        roots = self._run_engine_parts(request)
+        roots = self._table_roots(request)
         token = uuid.uuid4().hex
         to_engine = ToEngineWithDtypes if reports_dtypes else ToEngine
         conversions = []
@@ -120,10 +121,22 @@ class PlanTables:
         for name, futures in zip(fields_by_table, futures_by_table, strict=True):
             self.by_name[name] = SourcePartitions(futures, fields_by_table[name])
 
+    def _table_roots(self, request: PlanRequest) -> list[Expr]:
+        """Returns an expression for the partitions of each Python table."""
+        held = self._plan.request.held
+        if held is None or not held_partitions.needs_holding(self._plan):
+            return self._run_engine_parts(request)
+        if not held.tables:
+            held_partitions.hold(self._client, self._plan, self._run_engine_parts(request))
+        return [held.tables[table.expr._name] for table in self._plan.python_tables.values()]
+
     def _run_engine_parts(self, request: PlanRequest) -> list[Expr]:
         """An input that Python computes may itself have inputs that the engine can compute. Runs those, and returns the
         expressions that are left for tasks."""
         outcome = run_loop(Plan.empty(request), self._run_plan)
+        if isinstance(outcome, UseTasks) and request.held is not None and request.held.remainder:
+            logger.info("Python's tasks take over an input of a query: %s", outcome.error or outcome.detail)
+            return request.held.remainder
         if isinstance(outcome, UseTasks) and outcome.error:
             raise outcome.error
         return outcome.roots if isinstance(outcome, FinishedPlan) else request.roots

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 
+from starling._dask_compat.staged_names import table_folder
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.plan.costs import HEAVY_OPERATIONS
 from starling._frames.plan.nodes import Plan, PlanRequest
@@ -31,7 +32,7 @@ def plan_separate_writes(request: PlanRequest) -> list[Plan] | None:
         if not plan.write or input_paths is None:
             return None
         plans.append(plan)
-        output_folders.append(_resolve_folder(plan.write.target.folder))
+        output_folders.append(_resolve_folder(table_folder(plan.write.target.folder)))
         input_folders.update(map(os.path.dirname, input_paths))
 
     for folder in input_folders:

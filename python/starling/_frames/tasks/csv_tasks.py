@@ -17,6 +17,7 @@ import pandas as pd
 import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat.expressions import InternalsChanged, Task
 from starling._dask_compat.frames import (
     CsvRead,
@@ -33,7 +34,6 @@ from starling._declines import note_decline
 from starling._frames.checks import pandas_quirks
 from starling._frames.checks.self_checks import find_signature_change
 from starling._frames.expressions import walk
-from starling._frames.settings import has_journal
 from starling._frames.tasks.fast_paths import run_fast_path
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._protocol.portable_functions import PortableFunction
@@ -60,10 +60,10 @@ def narrow_reads(lowered: Lowered) -> Graph:
         return lowered.graph
     expression_names = {expr._name for expr in walk([lowered.expression])}
     expression_tasks = _select_layers(lowered.graph, expression_names)
-    if has_journal():
-        narrowed = replace_steps(expression_tasks, is_csv_function, _narrow_calls)
-    else:
+    if has_plan(PlanVersion.V1):
         narrowed = _narrow_nested_calls(expression_tasks)
+    else:
+        narrowed = replace_steps(expression_tasks, is_csv_function, _narrow_calls)
     return {**lowered.graph, **narrowed}
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
+from starling import _fallbacks
 from starling._protocol.portable_functions import PortableFunction
 
 
@@ -16,18 +16,15 @@ def run_fast_path(optimization: str, fast_path: Callable[[], Any], original: Cal
     If `fast_path` raises, `original` runs too. The failure is reported under the name `optimization`, but only once
     `original` has succeeded. Otherwise the input is at fault, and the program gets the error of `original` alone.
     """
-    # This travels to workers of earlier releases. Those before 0.4.0 lack the module, and fall back silently.
-    fallbacks = sys.modules.get("starling._fallbacks")
     failure = None
     try:
         result = fast_path()
         if result is not None:
             return result
+    except _fallbacks.DELIBERATE:
+        raise
     except Exception as error:
-        if fallbacks is not None:
-            if isinstance(error, fallbacks.DELIBERATE):
-                raise
-            failure = fallbacks.Failure.of(optimization, error)
+        failure = _fallbacks.Failure.of(optimization, error)
     result = original()
     if failure is not None:
         failure.report()

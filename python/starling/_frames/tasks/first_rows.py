@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import io
 import json
-import sys
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ import pyarrow.parquet as pq
 from fsspec import AbstractFileSystem
 from pandas.api.types import infer_dtype
 
+from starling._dask_compat import file_copies
 from starling._dask_compat.parquet_reads import read_from
 from starling._frames.dtypes import index_dtypes, is_numpy
 from starling._frames.tasks.fast_paths import run_fast_path
@@ -40,9 +40,7 @@ def read_csv_rows(
     columns: list[Any],
 ) -> pd.DataFrame:
     """`read_block` is Dask's function for the first block of the file, and `parse` a :func:`parse_first_rows`."""
-    # A worker of an earlier release lacks this module.
-    if file_copies := sys.modules.get("starling._dask_compat.file_copies"):
-        file_copies.check_range(file, 0)
+    file_copies.check_range(file, 0)
     return run_fast_path(
         "the short read of CSV for head",
         lambda: _read_csv_prefix(read_block, parse, file, part, columns),

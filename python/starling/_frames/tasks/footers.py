@@ -30,7 +30,7 @@ _MASKED_DTYPE_PREFIXES: Final = ("Int", "UInt", "Float", "boolean")
 _Summary: TypeAlias = tuple[
     dict[int, dict[str, Any]], set[tuple[str, bool | None]], set[str], bool, set[tuple[str, str]]
 ]
-"""The fields of `Footers` for one batch of files. It is a tuple, since workers of protocol 10 lack the class."""
+"""The fields of `Footers` for one batch of files. It is a tuple, since stored tasks should not name a class."""
 _StoredColumn: TypeAlias = tuple[str, bool, bool]
 """A column of a file: its name, whether it may hold nulls, and whether it is a timestamp."""
 

@@ -82,7 +82,7 @@ def _family(dtype: Any) -> str | None:
 
 @PortableFunction
 def _with_report(partition: Any, dtypes: Mapping[str, Any]) -> object:
-    # Workers of protocol 10 have no function that returns the table itself, so it is loaded from its wrapper.
+    # The partition is a wrapper that unpickles as its table.
     load, arguments = partition.__reduce__()
     table = load(*arguments)
     metadata = {"dtypes": pickle.dumps(dtypes).hex()}

@@ -41,8 +41,6 @@ class Evaluation(enum.Enum):
     """A built-in method of one column, which needs to see each value only once."""
     ALL_ROWS = enum.auto()
     """A built-in function that needs all rows."""
-    USER_FUNCTION = enum.auto()
-    """A function of the user, which must get all rows, exactly once."""
 
 
 class PartitionLayout(NamedTuple):

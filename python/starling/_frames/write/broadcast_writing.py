@@ -98,7 +98,7 @@ def run_broadcast_write(client: Client, write: BroadcastWritePlan, submit_tables
         tables[str(statement.stored_as)] = Partitions(rows, rows.schema)
 
     queries = _make_file_queries(write, tables)
-    with temporary_folder(write.target.folder, write.file_names) as folder:
+    with temporary_folder(write.target, write.file_names) as folder:
         for outcome in write_files(client, write.target, folder, queries):
             if outcome.error:
                 raise outcome.error

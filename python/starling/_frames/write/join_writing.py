@@ -77,7 +77,7 @@ def plan_join_write(translate: Translator, expr: Expr) -> JoinWritePlan:
 def run_join_write(client: Client, write: JoinWritePlan, submit_tables: SubmitTables) -> None:
     target = write.target
     check_hash(client, (side.partition for side in write.inputs.values()))
-    with temporary_folder(target.folder, write.file_names) as folder:
+    with temporary_folder(target, write.file_names) as folder:
         tables = submit_tables(write.used_names)
         # No other query follows, so the workers may free each partition once it is read.
         for table in tables.values():

@@ -5,11 +5,15 @@ The writes of joins also use the options, the temporary folder and the queries f
 
 from __future__ import annotations
 
+import concurrent.futures
 import contextlib
+import errno
 import logging
 import os
 import shutil
+import threading
 import uuid
+import warnings
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -18,8 +22,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
+from starling._dask_compat import overwrite_commit, staged_overwrites
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
+from starling._dask_compat.staged_names import is_staging_folder
 from starling._frames.decline import Code, Decline, Reason, require
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.translate.sql import Statement
@@ -76,6 +82,8 @@ class ParquetDestination:
     name_function: Callable[[int], Any]
     offset: int
     """The number of the first file."""
+    old_entries: bytes | None
+    """If `folder` is the staging folder of an overwrite, the listing of what its commit removes."""
 
     def make_file_names(self, count: int) -> list[str]:
         """Declines unless the names are distinct strings without a folder."""
@@ -127,7 +135,10 @@ def write_target(translate: Translator, expr: Expr) -> ParquetDestination:
 
     schema = make_file_schema(expr.frame._meta, write_kwargs["schema"], write_kwargs["index_cols"])
     name_function = options["name_function"] or "part.{}.parquet".format
-    return ParquetDestination(options["path"], schema, _COMPRESSIONS[codec], name_function, options["offset"])
+    overwrite = staged_overwrites.overwrite_of(expr)
+    old_entries = overwrite.old_entries if overwrite else None
+    compression = _COMPRESSIONS[codec]
+    return ParquetDestination(options["path"], schema, compression, name_function, options["offset"], old_entries)
 
 
 def plan_write(translate: Translator, expr: Expr) -> WritePlan:
@@ -187,7 +198,7 @@ def _group_files_like_dask(expr: Expr, file_count: int) -> list[list[int]]:
 def run_write(client: Client, write: WritePlan) -> None:
     """Writes all files. If the engine refuses the CSV of a partition, Dask's own task writes that partition."""
     left_to_tasks: set[int] = set()
-    with temporary_folder(write.target.folder, list(write.files), left_to_tasks) as folder:
+    with temporary_folder(write.target, list(write.files), left_to_tasks) as folder:
         written = _write_by_queries(client, write, folder)
         left_to_tasks.update(set(range(len(write.files))) - written)
         if left_to_tasks:
@@ -269,7 +280,8 @@ def write_files(
 
 def _write_by_tasks(client: Client, write: WritePlan, folder: str, numbers: list[int]) -> None:
     """Runs Dask's own tasks for these partitions, with the temporary folder as their destination."""
-    redirected = write.expr.substitute_parameters({"path": folder, "name_function": _TASK_FILE.format, "offset": 0})
+    changes = {"path": folder, "name_function": _TASK_FILE.format, "offset": 0, "fmd": None}
+    redirected = write.expr.substitute_parameters(changes)
     # Dask lowers `ToParquet` to a barrier, whose `frame` has one writing task for each partition.
     writes = redirected.optimize(fuse=False).frame.optimize()
     keys = writes.__dask_keys__()
@@ -280,25 +292,78 @@ def _write_by_tasks(client: Client, write: WritePlan, folder: str, numbers: list
 
 
 @contextlib.contextmanager
-def temporary_folder(parent: str, file_names: Sequence[str], written_by_tasks: Collection[int] = ()) -> Iterator[str]:
-    """Yields a hidden folder in `parent`, in which the caller writes files that are named by their numbers.
+def temporary_folder(
+    target: ParquetDestination, file_names: Sequence[str], written_by_tasks: Collection[int] = ()
+) -> Iterator[str]:
+    """Yields a hidden folder in that of `target`, in which the caller writes files that are named by their numbers.
 
-    If the block succeeds, the files move to `parent` and get their `file_names`. If it fails, `parent` is unchanged, so
-    tasks can take over. `written_by_tasks` is read only after the block, which may add the numbers of files to it.
+    If the block succeeds, the files move up and get their `file_names`. If it fails, the target is unchanged, so tasks
+    can take over. `written_by_tasks` is read only after the block, which may add the numbers of files to it.
+    If the target is the staging folder of an overwrite, that is committed too.
     """
+    parent = target.folder
     folder = hidden_folder(parent, uuid.uuid4())
-    os.mkdir(folder)
+    staged_overwrites.make_staging_folder(LocalFileSystem(), parent)
+    os.makedirs(folder, staged_overwrites.folder_mode(os.path.join(parent, name) for name in file_names))
     try:
         yield folder
         _publish_files(folder, parent, file_names, written_by_tasks)
+    except BaseException:
+        if target.old_entries is not None:
+            shutil.rmtree(parent, ignore_errors=True)
+        raise
     finally:
         shutil.rmtree(folder, ignore_errors=True)
+    if target.old_entries is not None:
+        _commit_overwrite(parent, file_names, target.old_entries)
 
 
 def _publish_files(folder: str, parent: str, file_names: Sequence[str], written_by_tasks: Collection[int]) -> None:
     for number, name in enumerate(file_names):
         temporary_name = _TASK_FILE.format(number) if number in written_by_tasks else str(number)
         try:
-            os.replace(os.path.join(folder, temporary_name), os.path.join(parent, name))
+            _replace_file(os.path.join(folder, temporary_name), os.path.join(parent, name))
         except OSError as error:
+            if is_staging_folder(parent):
+                # The table is unchanged, so tasks can take over.
+                raise
             raise PartlyWritten(f"to_parquet has written only {number} of {len(file_names)} files: {error}") from error
+
+
+def _replace_file(source: str, path: str) -> None:
+    """Like a task that writes to `path`, this keeps the old file's permissions, and follows a symbolic link."""
+    overwrite_commit.inherit_permissions(source, path)
+    try:
+        os.replace(source, os.path.realpath(path))
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        shutil.copyfile(source, path)
+
+
+def _commit_overwrite(staging: str, file_names: Sequence[str], old_entries: bytes) -> None:
+    """Commits on another thread, so that Ctrl-C cannot leave a mix of old and new files."""
+
+    outcome: concurrent.futures.Future[None] = concurrent.futures.Future()
+
+    def commit() -> None:
+        if not outcome.set_running_or_notify_cancel():
+            return
+        try:
+            overwrite_commit.commit(LocalFileSystem(), True, staging, list(file_names), old_entries)
+        except Exception as error:
+            shutil.rmtree(staging, ignore_errors=True)
+            outcome.set_exception(error)
+        else:
+            outcome.set_result(None)
+
+    try:
+        threading.Thread(target=commit, name="starling-commit", daemon=False).start()
+        outcome.result()
+    except KeyboardInterrupt:
+        if not outcome.cancel():
+            state = outcome.exception() or f"to_parquet has replaced {os.path.dirname(staging)} despite the interrupt"
+            warnings.warn(str(state), RuntimeWarning, stacklevel=1)
+        raise
+    except OSError as error:
+        raise PartlyWritten(str(error)) from error

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from starling._dask_compat import partitioned_writes
+from starling._dask_compat.staged_names import SUFFIX, is_staging_folder
 from starling._resume.dask_io.location import Location, submission
 
 
@@ -50,7 +51,7 @@ class Files:
         return {"files": stamps, "url": self.folder.url}
 
     def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
-        for name, saved in stamps["files"].items():
+        for name, saved in self._stamp_by_name(stamps).items():
             found = submission.stamps.stamp(self.folder, name)
             if found is None and set_aside:
                 found = set_aside.get(self.folder.join(name).url)
@@ -59,6 +60,13 @@ class Files:
             if found != expected:
                 return False
         return True
+
+    def _stamp_by_name(self, stamps: Any) -> Mapping[str, Any]:
+        """The saved stamps, under the names that the files have after the commit if this task is not staged."""
+        files: Mapping[str, Any] = stamps["files"]
+        if is_staging_folder(stamps.get("url", "")) and not is_staging_folder(self.folder.path):
+            return {name.removesuffix(SUFFIX): stamp for name, stamp in files.items()}
+        return files
 
 
 class NumberedFiles(Files):
@@ -117,8 +125,10 @@ class PartitionedFiles(Files):
         return {**record, "dataset": dataset_id(self.folder)}
 
     def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
-        is_intact = super().is_intact(stamps, set_aside)
-        self.names = list(stamps["files"]) if is_intact else []
+        # A commit needs the task's manifest, and without any files nothing shows that its folder is still there.
+        may_lack_manifest = is_staging_folder(self.folder.path) and not stamps["files"]
+        is_intact = super().is_intact(stamps, set_aside) and not may_lack_manifest
+        self.names = list(self._stamp_by_name(stamps)) if is_intact else []
         return is_intact
 
 

@@ -4,6 +4,9 @@ An overwrite keeps the files of earlier runs, and an append gets its earlier off
 one, if their files are intact. The call's other files are removed before its tasks run, but only those that
 `Ownership` proves to be the job's, unless the call asks to overwrite.
 
+From plan version 1, an overwrite of a folder that has files is staged, in a folder that is the same in each run. Once
+it is committed, later runs repeat it under the final names, where they find the files of the staged tasks.
+
 The `details` of each recorded call have these keys:
 
 - `names`: the names of its files, without the folders of partitions.
@@ -27,18 +30,25 @@ from typing import Any, Final
 import pyarrow.parquet as pq
 from fsspec.utils import stringify_path
 
+from starling._core.journal_hooks import PlanVersion
+from starling._dask_compat import staged_overwrites
 from starling._dask_compat.frames import ArrowDatasetEngine
+from starling._dask_compat.staged_names import FOLDER_PREFIX, SUFFIX
+from starling._dask_hooks import overwrites
 from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.outputs import dataset_id
 from starling._resume.dask_io.targets import JournaledTarget, WriteCall, WriteMode
 from starling._resume.dask_io.tracker import list_earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
+from starling._resume.observing.observer import Unobserved
 from starling._resume.summary import FINISH_ANYWAY, START_OVER, enumerate_files
 from starling.errors import ResumeError
 
 _FIXED_NAMES_MAX: Final = 1000
 """A table of names replaces `name_function`. Each task carries it, so a longer one is made only if the names vary."""
+_IS_STAGED: Final = "has a staged overwrite"
+"""The flag of a target. Journals store this text."""
 
 
 def write_parquet(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
@@ -92,8 +102,14 @@ def _find_leftovers(context: WriterContext, target: JournaledTarget) -> None:
     files = dict(target.location.walk())
     ownership = context.job.files.ownership
     partitions = _find_earlier_partitions(context, target)
+    staging = _staging_name(context)
+    # Before the commit, an old object with the same content has the stamp of a staged one.
+    is_committed = _IS_STAGED in target.flags and not _has_staged_files(files, staging)
     own = {}
     for name in _named_by(files, target.earlier_calls):
+        if is_committed and ownership.has_finished(target.location.join(f"{staging}/{name}{SUFFIX}"), files[name]):
+            own[name] = files[name]
+            continue
         is_in_partition = "=" in name.partition("/")[0]
         # Other jobs use the same names in other partitions.
         is_expected = not is_in_partition or posixpath.dirname(name) in partitions
@@ -109,6 +125,12 @@ def _overwrite(
     context.job.files.refuse_replacing_input(target)
     target.leftovers.is_overwritten = True
     call = WriteCall(WriteMode.REPLACE)
+    if _needs_staging(context, target):
+        arguments["overwrite"] = False
+        lazy_write = write()
+        if staged_overwrites.can_stage(lazy_write):
+            return _overwrite_by_staging(context, target, lazy_write)
+        arguments["overwrite"] = True
     if not target.can_keep_files:
         target.forget_remaining_calls()
         target.leftovers.reset({})
@@ -120,7 +142,66 @@ def _overwrite(
     target.location.remove_files(foreign)
     lazy_write = write()
     own = leftovers - _leftovers_of(target, target.earlier_calls[1:])
-    return _record_call(target, lazy_write, call, base=(), own=own)
+    lazy_write = _record_call(target, lazy_write, call, base=(), own=own)
+    if _IS_STAGED in target.flags:
+        overwrites.has_staged_write.set()
+        return _with_parameters(lazy_write, fmd=staged_overwrites.Overwrite(old_entries=None))
+    return lazy_write
+
+
+def _staging_name(context: WriterContext) -> str:
+    return FOLDER_PREFIX + context.job.folder.location[-16:]
+
+
+def _has_staged_files(files: Iterable[str], staging: str) -> bool:
+    return any(name.startswith(f"{staging}/") for name in files)
+
+
+def _needs_staging(context: WriterContext, target: JournaledTarget) -> bool:
+    """True if the target has files, unless an earlier run has already replaced the old table by its own files."""
+    if context.job.plan_version < PlanVersion.V1 or not overwrites.has_staging_patches():
+        return False
+    files = [name for name, _ in target.location.walk()]
+    if _has_staged_files(files, _staging_name(context)):
+        return True
+    return bool(files) and not (target.can_keep_files and target.leftovers.stamps)
+
+
+def _overwrite_by_staging(context: WriterContext, target: JournaledTarget, lazy_write: Any) -> Any:
+    """Records an overwrite that keeps the old table until its last task, and returns its final lazy write."""
+    staging_name = _staging_name(context)
+    if target.is_before_first_repeat:
+        _remove_other_outputs(context, target)
+    target.forget_remaining_calls()
+    target.leftovers.reset({})
+    target.set_flags(_IS_STAGED)
+    lazy_write = _record_call(target, lazy_write, WriteCall(WriteMode.REPLACE), base=(), own=())
+
+    # An earlier run may have had more partitions, or other names. The manifests of its tasks stay.
+    staging = target.location.join(staging_name)
+    present = {name for name, _ in staging.walk() if name.endswith(SUFFIX) or "/" not in name}
+    names = {name + SUFFIX for name in _last_call(target).details["names"]}
+    reusable = _matching(present, names) if lazy_write.expr.operand("partition_on") else names
+    staging.remove_files(present - reusable)
+
+    overwrites.has_staged_write.set()
+    # A later run must not roll the moves back.
+    return staged_overwrites.stage(lazy_write, staging_name, context=Unobserved)
+
+
+def _remove_other_outputs(context: WriterContext, target: JournaledTarget) -> None:
+    """Removes what earlier runs have written to the target outside of the staging folder.
+
+    Otherwise the tasks of these files would be skipped, and the commit would then remove the files as old ones.
+    """
+    job = context.job
+    outputs = []
+    for name, _ in target.location.walk():
+        file = target.location.join(name)
+        is_written = job.files.ownership.has_written(file) or file.url in job.effects.files
+        if is_written and not name.startswith(FOLDER_PREFIX):
+            outputs.append(name)
+    target.location.remove_files(outputs)
 
 
 def _append(

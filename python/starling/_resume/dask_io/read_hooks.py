@@ -13,7 +13,7 @@ import types
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, Protocol
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
 from starling._dask_compat import import_hooks, patching
 from starling._dask_compat.patches.journal import SCRIPT_QUERIES, SCRIPT_READS
 from starling._resume.dask_io.location import Location

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._dask_compat.function_names import name_of
+from starling._dask_compat.staged_names import SUFFIX, is_staging_folder, table_folder
 from starling._resume.dask_io import read_rules, zarr_layout
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import NO_RECORD, Files, NumberedFiles, PartitionedFiles, ZarrChunks
@@ -88,6 +89,9 @@ def _write_parquet(job: JournalRun, call: BoundCall) -> FileAccess:
         outputs = Files(folder, [name], is_verifiable)
     # The location and the name stand for these attributes.
     options = {**vars(writer), "fs": None, "path": None, "name_function": None, "i_offset": None}
+    # A staged task has the identity of the one that writes the final file, which a run after the commit has.
+    if is_staging_folder(folder.path):
+        folder, name = Location(table_folder(folder.path), folder.fs), name.removesuffix(SUFFIX)
     location = describe_location(_folder_in_first_run(job, folder))
     # Only the task of the first partition returns the schema for the metadata.
     is_first = number == 0
@@ -105,6 +109,17 @@ def _write_parquet_with_manifest(job: JournalRun, call: BoundCall) -> FileAccess
     assert isinstance(access.outputs, PartitionedFiles)
     access.outputs.manifest_folder = posixpath.basename(manifest_folder)
     return access
+
+
+def _write_staged_parquet(job: JournalRun, call: BoundCall) -> FileAccess:
+    """The rule for the task of `_dask_compat/staged_overwrites.py`."""
+    writer, frame, number = call.args
+    return _write_parquet(job, BoundCall(writer, (frame, (number,)), {}))
+
+
+def _finish_overwrite(job: JournalRun, call: BoundCall) -> FileAccess:
+    """The rule for the last task of a staged overwrite, which must run each time."""
+    return FileAccess("commit", outputs=NO_RECORD)
 
 
 def parquet_file_name(name_function: Callable[[int], object] | None, number: int) -> str:
@@ -157,6 +172,8 @@ CALL_RULES: Final = {
     **dict.fromkeys(("dask:_write_csv", "dask:write_json_partition", "dask:_to_textfiles_chunk"), _write_open_file),
     "dask:ToParquetFunctionWrapper": _write_parquet,
     "starling:write_partition": _write_parquet_with_manifest,
+    "starling:write_staged": _write_staged_parquet,
+    **dict.fromkeys(("starling:_commit_partitions", "starling:_finish_repeated_overwrite"), _finish_overwrite),
     "dask:apply": _write_parquet_metadata,
     "numpy:save": _save_array,
     "xarray:_finalize_store": _close_store,

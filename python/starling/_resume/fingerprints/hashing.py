@@ -25,12 +25,12 @@ from starling._dask_compat.function_names import name_of
 from starling._protocol import serialization
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.bytecode import MARSHAL_VERSION, inspect_code
-from starling._resume.fingerprints.released_names import HASHED_BY_CODE
 from starling._resume.fingerprints.rules import NotResumableError
 from starling._resume.fingerprints.statefulness import may_keep_state
 from starling._resume.journal.records import KEY_BYTES, digest
 from starling._resume.observing.callers import SCRIPT_MODULES, is_users_file, is_users_module
 from starling._resume.observing.sqlite_tables import Connect
+from starling._stored.fingerprint_names import HASHED_BY_CODE
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun

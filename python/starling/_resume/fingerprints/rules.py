@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._dask_compat.function_names import WRITERS
-from starling._resume.fingerprints.released_names import released_name
 from starling._resume.journal.save_requests import Outputs
+from starling._stored.fingerprint_names import released_name
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun

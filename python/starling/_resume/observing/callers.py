@@ -11,7 +11,7 @@ import sysconfig
 from types import FrameType
 from typing import Final, NamedTuple
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
 
 SCRIPT_MODULES: Final = ("__main__", "__mp_main__")
 _OBSERVER: Final = os.path.dirname(os.path.abspath(__file__))
@@ -26,6 +26,8 @@ _QUIET_STANDARD_MODULES: Final = re.compile(
 _QUIET_PACKAGES: Final = re.compile(r"-packages/(importlib_metadata|locket|loguru|partd)/")
 _PARQUET_CLEANUP: Final = f"{_PACKAGE}_shuffle/frames/stale_files.py"
 """Its tasks are part of a known writer."""
+_PARQUET_STAGING: Final = f"{_PACKAGE}_dask_compat/staged_overwrites.py"
+"""Its tasks look at the old table, which is no input of theirs."""
 _NUMBA_CACHE: Final = f"{_PACKAGE}_dask_compat/numba_cache.py"
 """Its files do not affect any result."""
 _QUIET_OWN_PATHS: Final = ("_code", "_core/error_files.py", "_resume", "_settings", "_worker/host_variables.py")
@@ -70,7 +72,7 @@ def find_caller(frame: FrameType | None, task_frame: FrameType | None = None) ->
         # The import system is quiet, but `pkgutil.get_data` reads the user's data through it.
         if origin is CodeOrigin.QUIET and owner is None and code.co_name != "get_data":
             return None
-        if function is None and code.co_filename in (_PARQUET_CLEANUP, _NUMBA_CACHE):
+        if function is None and code.co_filename in (_PARQUET_CLEANUP, _PARQUET_STAGING, _NUMBA_CACHE):
             return None
         if origin is not CodeOrigin.STANDARD_LIBRARY and origin is not CodeOrigin.QUIET:
             if frame.f_back is None and code.co_filename == "<string>":

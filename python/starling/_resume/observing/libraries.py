@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
 from typing import Any, Final
 
-from starling._code.importer import variables_of
+from starling._code.module_variables import variables_of
 from starling._dask_compat import patching, private_members
 from starling._dask_compat.patches import journal as journal_patches
 from starling._dask_compat.patches.journal import FLUSHES, OPENERS, WRITES_FOLDER, ZARR_SETTERS, Opens

@@ -7,6 +7,8 @@ compares their manifests with all others.
 
 An attempt may have died before it replaced another write's file, and another write may have replaced the attempt's
 file since. So a file is removed only if it was modified between the manifest and the attempt's *end marker*.
+
+A staged overwrite needs no such removal, since its commit takes only the files in the last manifests.
 """
 
 from __future__ import annotations
@@ -25,9 +27,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pandas as pd
 
-from starling._dask_compat import patching
+from starling._dask_compat import patching, staged_overwrites
 from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
 from starling._dask_compat.graphs import Task, TaskRef
+from starling._dask_compat.staged_names import is_staging_folder
+from starling._dask_compat.staged_overwrites import make_staging_folder
 from starling._frames.expressions import Expr
 from starling._protocol.portable_functions import PortableFunction
 
@@ -50,20 +54,29 @@ _END_SUFFIX: Final = ".end"
 def write_task(original: Callable[..., Task], expr: Expr, name: Key, index: int) -> Task:
     """Wraps `ToParquetData._task`, so that the task of a partition also writes a manifest."""
     folder = manifest_folder(expr)
-    if folder is None:
-        return original(expr, name, index)
-    return Task(name, write_partition, expr.io_func, TaskRef((expr.frame._name, index)), index, folder)
+    rows = TaskRef((expr.frame._name, index))
+    if folder is not None:
+        return Task(name, write_partition, expr.io_func, rows, index, folder)
+    if staged_overwrites.overwrite_of(expr):
+        return Task(name, staged_overwrites.write_staged, expr.io_func, rows, index)
+    return original(expr, name, index)
 
 
 def barrier_layer(original: Callable[..., dict[Key, Any]], expr: Expr) -> dict[Key, Any]:
-    """Wraps `ToParquetBarrier._layer`, so that the last task of the write also removes the stale files."""
-    tasks = original(expr)
-    if manifest_folder(expr) is None:
-        return tasks
+    """Wraps `ToParquetBarrier._layer`, so that the last task of the write also removes the stale files, or commits
+    an overwrite."""
     key = (expr._name, 0)
-    finish = functools.partial(_finish_write, expr.fs, expr.path)
-    # This is a task in Dask's tuple form, with the original one nested in it.
-    return tasks | {key: (finish, expr.frame.__dask_keys__(), tasks[key])}
+    overwrite = staged_overwrites.overwrite_of(expr)
+    # The marker of an overwrite must not reach Dask's task.
+    plain = expr.substitute_parameters({"fmd": None}) if overwrite else expr
+    tasks = dict(original(plain))
+    task = tasks.pop((plain._name, 0))
+    # Each of these is a task in Dask's tuple form, with the previous one nested in it.
+    if manifest_folder(expr) is not None and not is_staging_folder(expr.path):
+        task = (functools.partial(_finish_write, expr.fs, expr.path), expr.frame.__dask_keys__(), task)
+    if overwrite:
+        task = (staged_overwrites.make_barrier(expr, overwrite), expr.frame.__dask_keys__(), task)
+    return tasks | {key: task}
 
 
 def manifest_folder(expr: Expr) -> str | None:
@@ -116,6 +129,7 @@ def file_name(write: PartitionWriter, partition: int) -> str:
 def write_manifest(write: PartitionWriter, partition: int, folder: str, name: str, subfolders: Iterable[str]) -> str:
     # Begins an attempt that writes a file of this name to each subfolder. Returns the manifest's path.
     path = f"{folder}/{partition}-{uuid.uuid4().hex}"
+    make_staging_folder(write.fs, write.path)
     write.fs.mkdirs(folder, exist_ok=True)
     with write.fs.open(path, "wb") as file:
         relative_paths = [f"{subfolder}/{name}" for subfolder in subfolders]

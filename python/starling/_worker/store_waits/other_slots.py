@@ -27,8 +27,6 @@ _HOLD_SECONDS: Final = 2.0
 """The others keep to it for so long."""
 LINGER_SECONDS: Final = 1.0
 """A lease outlasts its surplus by so much. So a semaphore without holders also tells of the recent past."""
-_FALLBACK_SECONDS: Final = 10.0
-"""The slots of an earlier release take no lease. They get so long to notice an overload by themselves."""
 
 
 class OtherSlots:
@@ -46,7 +44,7 @@ class OtherSlots:
         self._dask_time = 0.0
         self._counted_at = -math.inf
         self._quiet_since = math.inf
-        self._fallback_until: float | None = None
+        self._has_other_slots = False
         gate.allows_surplus = session is None
 
     def were_quiet_since(self, moment: float) -> bool:
@@ -54,13 +52,13 @@ class OtherSlots:
         if self._session is None:
             return True
         with self._lock:
-            if self._fallback_until is None:
+            if not self._has_other_slots:
                 workers = self._ask("workers")
                 if workers is not None and sum(worker["nthreads"] for worker in workers) <= 1:
                     return True
-                self._fallback_until = 0.0 if self._ask("speaks_v15") else time.monotonic() + _FALLBACK_SECONDS
+                self._has_other_slots = True
             self._count_leases()
-            return max(self._quiet_since, self._fallback_until) <= moment
+            return self._quiet_since <= moment
 
     def poll(self) -> None:
         if self._session is None:

@@ -2,6 +2,8 @@
 
 That is so if the attempt had no surplus beside it, of this slot or another, and began when Dask would have got here.
 Until then, the call is repeated alone. It is a whole call of a known reader or writer, or the request for one chunk.
+
+A failed upload whose task has become unneeded gets one more attempt, at once, to replace what it has left of its file.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ class GatedCall:
         self._writes_file = writes and unit is Unit.FUNCTION
         self._has_parts = has_parts
         self._may_repeat = unit is not Unit.PART and waiting.may_repeat(group, source)
+        self._is_last_attempt = False
         self._pauses = iter(_PAUSES_SECONDS)
         self.gate = gates.gate_for(hosts.host_of(source, path), group.thread)
         limit = min(limits.concurrency_limit(source), limits.REQUESTS_MAX)
@@ -76,9 +79,13 @@ class GatedCall:
         must_finish = self.ticket.is_repeat if self._writes_file else self.ticket.writes and self.ticket.is_part
         if waiting.is_requester_cancelled() and not must_finish:
             raise FutureCancelledError
-        if self.ticket.is_unneeded() and self.gate.is_delayed():
+        is_admitted, is_unneeded = self.ticket.admission.done(), self.ticket.is_unneeded()
+        # The chunks of a block are written together, so only the upload of a whole file can be left out.
+        may_give_up = not self.ticket.writes or (self._writes_file and not must_finish)
+        if is_unneeded and may_give_up and self.gate.is_delayed():
             raise unneeded.TaskUnneeded
-        return self.ticket.admission.done()
+        self._is_last_attempt = is_unneeded and self.ticket.is_repeat
+        return is_admitted
 
     def note_refusal(self, retry_after: str | None) -> None:
         """Takes a 429 or 503. The host gets the pause that it asks for, unless that is too long."""
@@ -91,7 +98,7 @@ class GatedCall:
 
     def needs_repeat(self, error: Exception | None) -> bool:
         """Takes the end of a failed attempt, and pauses the gate for the next one. It may wait for the cluster."""
-        if isinstance(error, FutureCancelledError):
+        if isinstance(error, FutureCancelledError) or self._is_last_attempt:
             return False
         with _fallbacks.optional("the check of a store's error for 429 and 503"):
             # Its parts have had their own attempts.

@@ -15,6 +15,7 @@ from starling._core import task_context
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._worker.store_waits import limits, throttling, waiting
 from starling._worker.store_waits.gates import GateGroup
+from starling._worker.store_waits.missing_objects import MissingCheck
 from starling._worker.store_waits.repeats import GatedCall, Unit
 from starling._worker.store_waits.traffic import traffic
 
@@ -41,6 +42,7 @@ async def limited(
     unit = Unit.REQUEST if enclosing is None and group is not None else Unit.PART
     writes = upload_bytes is not None or (enclosing is not None and enclosing.ticket.writes)
     call = GatedCall(group or GateGroup(), source, path, unit, writes)
+    missing = MissingCheck(call)
     with call.queued():
         while True:
             admission = None if call.ticket.admission.done() else asyncio.wrap_future(call.ticket.admission)
@@ -49,11 +51,10 @@ async def limited(
             try:
                 response = await _send(send, call)
             except Exception as error:
-                if _is_answer(error, call) or not await _needs_repeat(call, error):
+                if not await _repeats_after_error(call, missing, error):
                     raise
             else:
-                # fsspec's `exists` turns any failure into false.
-                if response is not False or not await _needs_repeat(call, None):
+                if not await _repeats_after_response(call, missing, source, response):
                     call.nbytes = upload_bytes or length_of(response)
                     traffic.add(length_of(response), upload_bytes or 0)
                     return response
@@ -78,10 +79,31 @@ def _is_answer(error: Exception, call: GatedCall) -> bool:
     return type(error) is ValueError
 
 
-async def _needs_repeat(call: GatedCall, error: Exception | None) -> bool:
+async def _repeats_after_error(call: GatedCall, missing: MissingCheck, error: Exception) -> bool:
+    if not _is_answer(error, call):
+        return await _decide(functools.partial(call.needs_repeat, error))
+    return isinstance(error, FileNotFoundError) and await _repeats_after_404(call, missing)
+
+
+async def _repeats_after_response(call: GatedCall, missing: MissingCheck, source: object, response: object) -> bool:
+    # fsspec's `exists` turns any failure into false.
+    if response is False:
+        return await _decide(functools.partial(call.needs_repeat, None))
+    # A store of Zarr turns a 404 into `None`.
+    if response is None and class_name(source).startswith("zarr."):
+        return await _repeats_after_404(call, missing)
+    missing.note_found()
+    return False
+
+
+async def _repeats_after_404(call: GatedCall, missing: MissingCheck) -> bool:
+    return not call.ticket.writes and missing.may_be_doubtful() and await _decide(missing.needs_repeat)
+
+
+async def _decide(needs_repeat: Callable[[], bool]) -> bool:
     # The loop's own threads may all be waiting for a journal's requests, and those for this call's place.
     executor = concurrent.futures.ThreadPoolExecutor(1)
-    decision = executor.submit(call.needs_repeat, error)
+    decision = executor.submit(needs_repeat)
     executor.shutdown(wait=False)
     return await asyncio.wrap_future(decision)
 

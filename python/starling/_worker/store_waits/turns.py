@@ -22,6 +22,7 @@ from typing import Final
 from starling._core import task_context
 from starling._dask_compat.remote_access import RemoteAccess
 from starling._protocol import main_thread, wire
+from starling._worker import task_folders
 from starling._worker.store_waits import depth, gates, limits
 from starling._worker.store_waits.traffic import traffic
 from starling.errors import FutureCancelledError
@@ -167,6 +168,8 @@ class Turns:
                 self._wait_ended.notify_all()
                 self._advance()
         _wait_for_turn(task)
+        if task_folders.is_used:
+            task_folders.resume(task.thread)
 
     def block(self, number: int, flags: int) -> None:
         """Precedes any other `WAITS` of a task. It may wait for the others, so it takes no more turns."""

@@ -7,9 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import dask.bag as db
 import pandas as pd
 import pytest
 from machines import WITH_PYTHON, Lab, open_lab
+
+from starling import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux_only]
 
@@ -83,23 +86,16 @@ def warnings_about(report: dict[str, Any], read: str, file: str) -> list[str]:
     return [warning for warning in report["warnings"] if f"/{name} " in warning]
 
 
-@pytest.mark.parametrize("read", ["ranges", "text ranges", "row groups"])
-def test_parts_of_a_shorter_copy_fail_with_the_file_and_the_machine(report: dict[str, Any], read: str) -> None:
+@pytest.mark.parametrize("read", READS)
+def test_a_shorter_copy_fails_with_the_file_and_the_machine(report: dict[str, Any], read: str) -> None:
     error = report["outcomes"][f"{read} of short"]
     assert all(text in error for text in ("/short", "on birch", "on the worker reader")), error
 
 
 @pytest.mark.parametrize("read", READS)
-def test_a_longer_copy_is_read_with_one_warning(report: dict[str, Any], read: str) -> None:
+def test_a_longer_copy_is_read_like_a_file_that_has_grown(report: dict[str, Any], read: str) -> None:
     assert report["outcomes"][f"{read} of long"] >= 1000
-    (warning,) = warnings_about(report, read, "long")
-    assert "on birch" in warning
-    assert "machine ash" in warning
-
-
-@pytest.mark.parametrize("read", ["whole", "whole text", "whole Parquet", "Arrow"])
-def test_a_shorter_whole_file_is_read_with_one_warning(report: dict[str, Any], read: str) -> None:
-    assert (report["outcomes"][f"{read} of short"], len(warnings_about(report, read, "short"))) == (500, 1)
+    assert warnings_about(report, read, "long") == []
 
 
 @pytest.mark.parametrize("read", READS)
@@ -130,18 +126,15 @@ def test_on_one_machine_a_file_may_grow_but_not_shrink(lab: Lab) -> None:
     output = ash.python(program).fails()
     assert "lines 1001" in output
     assert "log.txt has only 4000 bytes on ash" in output
-    assert "unless it has grown" not in output
 
 
-def test_each_client_gets_its_own_warning(lab: Lab) -> None:
-    ash, birch = lab.add("ash", "birch")
-    ash.write("log.txt", "line\n")
-    birch.write("log.txt", "line\nmore\n")
-    ash.starling("--role", "scheduler").ready()
-    birch.join(*WITH_PYTHON).ready()
-    for _ in range(2):
-        output = ash.python("import dask.bag as db; db.read_text('log.txt').count().compute()").succeeds()
-        assert output.count("log.txt has 10 bytes on birch") == 1, output
+def test_a_local_cluster_reads_all_of_a_file_that_was_replaced(program: str, tmp_path: Path) -> None:
+    path = tmp_path / "log.txt"
+    path.write_text("line\n" * 10)
+    with Client(n_workers=1, threads_per_worker=1, dashboard_address=None):
+        lines = db.read_text(str(path))
+        path.write_text("line\n" * 3)
+        assert lines.count().compute() == 3
 
 
 @pytest.mark.full_program
@@ -163,5 +156,3 @@ def test_the_engine_leaves_differing_copies_to_python(lab: Lab, workers: list[st
     for read in reads:
         assert "and its read was planned for" in report["outcomes"][f"{read} of short"]
         assert report["outcomes"][f"{read} of same"] == 1000
-    warned = [Path(warning.split(" has ")[0]).name for warning in report["warnings"] if "/long" in warning]
-    assert sorted(warned) == ["long-whole.csv", "long-whole.parquet", "long.csv", "long.parquet"], report["warnings"]

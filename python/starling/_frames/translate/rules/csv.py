@@ -13,6 +13,7 @@ from pandas.api.types import is_object_dtype
 
 from starling._dask_compat.frames import CsvRead, csv_passes_usecols, csv_read
 from starling._frames.convert import Field, frame_to_arrow
+from starling._frames.csv_blocks import block_arguments
 from starling._frames.decline import (
     Code,
     Decline,
@@ -48,7 +49,7 @@ class CsvTable(TaskSource):
     def dask_call(self, block: int) -> tuple[Any, ...]:
         """The function and the arguments of Dask's own task for a block."""
         read = require_csv(self.expr)
-        return functools.partial(read.function, columns=None), *read.blocks[block].arguments
+        return functools.partial(read.function, columns=None), *block_arguments(read)[block]
 
 
 @rule("FromMapProjectable")
@@ -101,7 +102,7 @@ def _calls(read: CsvRead, name: str, fields: list[Field]) -> list[tuple[Any, ...
     strings = {it.key: it.dtype for it in fields if it.source == "column" and read.sample[it.key].dtype == object}
     convert = categories_to_arrow if has_provisional_fields(fields) else None
     function = functools.partial(block_to_arrow, block_reader(read, columns), convert, columns, strings, fields, name)
-    return [(function, number, *block.arguments) for number, block in enumerate(read.blocks)]
+    return [(function, number, *arguments) for number, arguments in enumerate(block_arguments(read))]
 
 
 @PortableFunction

@@ -162,7 +162,7 @@ def _labels(fields: list[Field]) -> list[str]:
 
 
 def _layout(fields: list[Field], schema: pa.Schema, nulls: Collection[str], is_plain: bool) -> tuple[Any, ...]:
-    """What a task needs to build its result. It is a tuple, since workers of protocol 10 would lack a class.
+    """What a task needs to build its result. It is a tuple, since stored tasks should not name a class.
 
     The items are the fields, their schema, the labels that are read as floats, and the stored type of each column. The
     last is None if the values must pass through pandas.

@@ -14,6 +14,7 @@ import numpy as np
 import pandas as pd
 from dask.utils import M
 
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._dask_compat.expressions import Elemwise, blockwise_call
 from starling._frames.decline import (
     Decline,
@@ -24,7 +25,6 @@ from starling._frames.decline import (
 )
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, can_hold_missing, dtypes_of, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, delayed_value, is_expr, ndim_of, operation_of, walk
-from starling._frames.settings import has_journal
 from starling._frames.tasks import step_tasks
 from starling._frames.tasks.shortcuts import call_shortcut
 from starling._frames.tasks.time_parser import parse_times
@@ -181,7 +181,7 @@ def _call_of(expr: Expr) -> _Call:
         require(isinstance(function, np.ufunc) and getattr(np, function.__name__, None) is function, no_rule(operation))
     else:
         function, args, kwargs = blockwise_call(expr)
-    if operation == "ToDatetime" and kwargs.get("format") and not has_journal():
+    if operation == "ToDatetime" and kwargs.get("format") and has_plan(PlanVersion.V1):
         function = partial(call_shortcut, parse_times, function)
     args = [delayed_value(item) if operation_of(item) == "_DelayedExpr" else item for item in args]
     slots = [i for i, item in enumerate(args) if is_expr(item)]
@@ -202,7 +202,9 @@ def _call_of(expr: Expr) -> _Call:
     evaluation = Evaluation.DISTINCT_VALUES if operation in _BY_VALUE else Evaluation.ALL_ROWS
     function = partial(step_tasks.call_with_operands, function, constants, dict(kwargs), slots)
     if has_function:
-        evaluation = Evaluation.DISTINCT_VALUES if _calls_pure_function(expr) else Evaluation.USER_FUNCTION
+        # If the engine failed after this step, tasks would call the function again.
+        require(_calls_pure_function(expr), no_rule(operation))
+        evaluation = Evaluation.DISTINCT_VALUES
     return _Call(function, inputs, evaluation)
 
 
@@ -215,7 +217,7 @@ def _calls_pure_function(expr: Expr) -> bool:
     else:
         return False
     has_strings = expr.frame.ndim == 1 and type(expr.frame._meta.dtype) is pd.StringDtype
-    return has_strings and is_pure_on_strings(function) and not has_journal()
+    return has_strings and is_pure_on_strings(function) and has_plan(PlanVersion.V1)
 
 
 def _accessor_arguments(expr: Expr) -> list[Any]:
@@ -264,10 +266,8 @@ class _StepBuilder:
         expr, function, source = self._expr, self._call.function, self._call.inputs[0]._meta
         if source.ndim == 2 and expr.ndim == 1:
             require(len(self._frames) == 1 and self._frame.columns, "a step on several frames")
-            # Only a user's function can read the label of a row.
-            index = self._frame.index if self._call.evaluation is Evaluation.USER_FUNCTION else ()
             function = partial(step_tasks.call_on_frame, function, source.columns, list(source.index.names))
-            return self._add(position, function, [*self._frame.columns, *index])
+            return self._add(position, function, self._frame.columns)
         if source.ndim == 2:
             require(labels_of(source) == labels_of(expr._meta), "a step that changes the columns")
             label, dtypes = source.columns[position], expr.operand("dtypes") if self._operation == "AsType" else None
@@ -299,14 +299,10 @@ class _StepBuilder:
             evaluation = Evaluation.ALL_ROWS
         if is_pure := _calls_pure_function(self._expr):
             example, has_fixed_dtype = self._likely_result(position, operands[0]), False
-        elif evaluation is not Evaluation.USER_FUNCTION:
-            example, has_fixed_dtype = self._try(position, function, operands)
         else:
-            example, has_fixed_dtype = self._meta(position), False
-            # A column of objects is usually the end of the native part, and the function must not run twice.
-            require(kind_of(example.dtype) in RESULT_KINDS, unsupported_dtype(example.dtype))
+            example, has_fixed_dtype = self._try(position, function, operands)
         makes_text = self._operation == "AsType" and kind_of(example.dtype) not in (*NUMBERS, Kind.TIMESTAMP)
-        if makes_text or evaluation is Evaluation.USER_FUNCTION:
+        if makes_text:
             require(not self._may_be_integers(operands), "floats that may be integers in some partitions")
         # Without a format, pandas infers one from the first string. It prints times as precisely as any of them needs.
         needs_order = self._operation == "ToDatetime" and not self._expr.operand("kwargs").get("format")

@@ -12,10 +12,10 @@ import pandas as pd
 from pandas.api.extensions import ExtensionArray
 from pandas.api.types import is_scalar
 
+from starling._core.journal_hooks import PlanVersion, has_plan
 from starling._frames.decline import no_rule, require
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, index_dtypes, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, delayed_value, is_expr, ndim_of, operation_of, options_of
-from starling._frames.settings import has_journal
 from starling._frames.translate import accessors, operators
 from starling._frames.translate.categories import codes_of, with_codes
 from starling._frames.translate.column import (
@@ -179,7 +179,7 @@ def _replace(translate: Translator, expr: Expr) -> Frame:
 def _map(translate: Translator, expr: Expr) -> Frame:
     table = expr.operand("arg")
     is_lookup = type(table) is dict and expr.operand("na_action") is None and type(expr._meta) is pd.Series
-    require(is_lookup and not has_journal(), no_rule("Map"))
+    require(is_lookup and has_plan(PlanVersion.V1), no_rule("Map"))
     require_real_name(translate, expr)
     frame = translate(expr.frame)
     # If a Python step computes the column, decline. That step's tasks then apply the dict too, to its distinct values.

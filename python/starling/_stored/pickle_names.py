@@ -91,8 +91,12 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
 row."""
 _MOVED_ON_USE: Final = {
     "_dask_hooks.exchanges.layers": ("_shuffle.layers", ("_ExchangeLayer", "_annotate")),
+    "_frames.shuffle": ("_stored.frame_shuffle", ("_Part", "join", "split")),
     "_lifeline": ("_worker.lifeline", ("hold",)),
     "_profile": ("_worker.profiler", ("sample",)),
+    "_protocol.journal": ("_resume.journal", ()),
+    "_protocol.journal.loading": ("_resume.journal.loading", ("find_intact", "load", "unpickle")),
+    "_protocol.journal.records": ("_resume.journal.records", ("Extent",)),
     "_servers.nanny": ("_clusters.servers.nanny", ("Nanny",)),
     "_spec.cluster": ("_clusters.spec.cluster", ("SpecCluster", "close_clusters")),
     "_spec.local": ("_clusters.spec.local", ("SubprocessCluster",)),

@@ -1,4 +1,4 @@
-"""The shuffle functions that clients of protocol 10 name in their tasks. Today's clients use `_shuffle/`."""
+"""The shuffle functions that the stored tasks of protocol 10 name. Today's clients use `_shuffle/`."""
 
 from __future__ import annotations
 
@@ -88,3 +88,7 @@ def _build_frame(parts: Sequence[_Part]) -> pd.DataFrame:
     if len(parts) > 1:
         index = index.append([part.labels for part in parts[1:]])
     return frame_from_blocks(blocks, index, columns)
+
+
+# Workers send these to each other, and those of the previous release know only this module name. See `pickle_names.py`.
+_Part.__module__ = split.__module__ = join.__module__ = "starling._frames.shuffle"
