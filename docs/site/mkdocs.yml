@@ -89,6 +89,7 @@ nav:
       - from-dask.md
   - SQL and files:
       - sql.md
+      - nightly-jobs.md
       - files.md
       - lakes.md
   - Clusters:
