@@ -48,3 +48,5 @@ pub const V14: u32 = 14;
 /// The first protocol in which writers finish after a cancellation, Python's slots drop surplus requests for each
 /// other, and workers may have different tasks.
 pub const V15: u32 = 15;
+/// The protocol of release 0.6.0.
+pub const V16: u32 = 16;

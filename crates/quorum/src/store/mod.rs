@@ -607,7 +607,9 @@ impl Drop for DiskSpaceWait {
 fn has_data(entry: &RaftEntry) -> bool {
     match &entry.payload {
         EntryPayload::Normal(LedgerEntry::Table(batch)) => batch.writes.iter().any(|(key, _)| !is_metadata(key)),
-        EntryPayload::Normal(change) => !matches!(change, LedgerEntry::Founded(_) | LedgerEntry::JobsBelow(_)),
+        EntryPayload::Normal(change) => {
+            !matches!(change, LedgerEntry::Founded(_) | LedgerEntry::JobsBelow(_) | LedgerEntry::UseProtocol16)
+        }
         EntryPayload::Blank | EntryPayload::Membership(_) => false,
     }
 }
