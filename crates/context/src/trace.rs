@@ -48,6 +48,11 @@ struct TraceParts {
     sender: Option<Span>,
 }
 
+/// The OpenTelemetry kind of a span. Service graphs draw an edge from each producer to its consumer.
+fn span_kind(name: &str) -> &'static str {
+    if matches!(name, "send" | "submit") { "producer" } else { "consumer" }
+}
+
 /// Creates a span. The ids that are `None` can be recorded later.
 macro_rules! new_span {
     ($local_parent:expr, $name:literal, $subject:expr, $context:expr, $parent_id:expr) => {
@@ -55,6 +60,7 @@ macro_rules! new_span {
             target: TARGET,
             parent: $local_parent,
             $name,
+            otel.kind = span_kind($name),
             actor = $subject.actor,
             entity = $subject.entity,
             key = $subject.key,

@@ -152,6 +152,8 @@ async fn assert_one_trace(front: &RemoteAddr<Front>) {
     }
     assert_eq!((&*spans[4].fields["entity"], &*spans[4].fields["key"]), (r#""traced-back""#, r#""key""#));
     assert!(spans[6].fields["function"].contains("double"));
+    let kinds: Vec<_> = spans[1..].iter().map(|span| span.fields["otel.kind"].trim_matches('"')).collect();
+    assert_eq!(kinds, ["producer", "consumer"].repeat(3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
