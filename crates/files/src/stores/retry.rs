@@ -1,8 +1,7 @@
 //! Retry policy: classifies HTTP responses as throttling or as permanent errors.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use chrono::{DateTime, Utc};
 use object_store::HeaderMap;
 
 use super::authorization::xml_element;
@@ -65,8 +64,8 @@ fn retry_after(value: &str) -> Option<Duration> {
     if let Ok(seconds) = value.trim().parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let date = DateTime::parse_from_rfc2822(value).ok()?;
-    Some((date.to_utc() - Utc::now()).to_std().unwrap_or_default())
+    let date = httpdate::parse_http_date(value).ok()?;
+    Some(date.duration_since(SystemTime::now()).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -95,9 +94,11 @@ mod tests {
         assert_eq!(throttle_backoff(429, &headers(Some("7")), false, seconds(290)), Some(seconds(7)));
         assert_eq!(throttle_backoff(429, &headers(Some("7")), false, seconds(295)), None);
         assert_eq!(throttle_backoff(429, &headers(Some("99999999999")), false, none), None);
-        let date = (Utc::now() + seconds(100)).to_rfc2822();
-        let until = throttle_backoff(503, &headers(Some(&date)), false, none).unwrap();
-        assert!(until > seconds(90) && until <= seconds(100), "{until:?}");
+        for format in ["%a, %d %b %Y %T GMT", "%A, %d-%b-%y %T GMT", "%a %b %e %T %Y"] {
+            let date = (chrono::Utc::now() + seconds(100)).format(format).to_string();
+            let until = throttle_backoff(503, &headers(Some(&date)), false, none).unwrap();
+            assert!(until > seconds(90) && until <= seconds(100), "{date}: {until:?}");
+        }
         for now in ["Wed, 21 Oct 2015 07:28:00 GMT", "0"] {
             assert_eq!(throttle_backoff(503, &headers(Some(now)), false, none), None);
         }
