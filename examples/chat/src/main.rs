@@ -11,6 +11,7 @@ use opentelemetry_sdk::trace::SdkTracerProvider;
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, Node, NodeConfig, NodeRole};
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Parser)]
 struct Options {
@@ -35,6 +36,17 @@ struct Options {
     print_spans: bool,
 }
 
+/// Ends at Ctrl-C, or at the SIGTERM of Kubernetes, Docker or systemd.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let options = Options::parse();
@@ -57,10 +69,11 @@ async fn main() -> Result<()> {
     };
     let (store, listener) = (Store::new(&options.redis)?, TcpListener::bind(options.http).await?);
     let node = Node::start(config).await?;
+    let stop = stop_signal()?;
     println!("listening on ws://{}/rooms/NAME", listener.local_addr()?);
 
     let serving = axum::serve(listener, web::router(Chat { node: node.handle(), store }));
-    serving.with_graceful_shutdown(async { drop(tokio::signal::ctrl_c().await) }).await?;
+    serving.with_graceful_shutdown(stop).await?;
     node.shutdown().await;
     Ok(())
 }

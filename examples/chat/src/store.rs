@@ -1,8 +1,10 @@
 //! The lines of all rooms, in Redis.
 
+use std::time::Duration;
+
 use anyhow::Result;
-use deadpool_redis::redis::cmd;
-use deadpool_redis::{Config, Pool, Runtime};
+use deadpool_redis::redis::{AsyncConnectionConfig, cmd};
+use deadpool_redis::{Manager, Pool, Runtime};
 use serde::{Deserialize, Serialize};
 
 /// Appends a line unless its id is known, and returns whether it did. Redis runs a script as a whole.
@@ -13,6 +15,8 @@ const APPEND: &str = "
 ";
 /// The largest number of lines that are read at once.
 const PAGE_LEN: usize = 100;
+/// The timeout for connecting to Redis and for each answer. With the default of 500 ms, a short stall closes WebSockets.
+const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Something that was said.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,7 +33,10 @@ pub struct Store(Pool);
 
 impl Store {
     pub fn new(url: &str) -> Result<Store> {
-        Ok(Store(Config::from_url(url).create_pool(Some(Runtime::Tokio1))?))
+        let timeout = Some(REDIS_TIMEOUT);
+        let config = AsyncConnectionConfig::new().set_connection_timeout(timeout).set_response_timeout(timeout);
+        let manager = Manager::new_with_config(url, config)?;
+        Ok(Store(Pool::builder(manager).runtime(Runtime::Tokio1).build()?))
     }
 
     /// Returns false if the room has a line with this id already.

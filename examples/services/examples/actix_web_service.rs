@@ -121,7 +121,7 @@ async fn main() -> anyhow::Result<()> {
     let server = HttpServer::new(move || App::new().app_data(service.clone()).service(count)).bind(options.listen)?;
     println!("other services join with --join {}", node.listen_addrs()[0]);
     println!("listening on http://{}", server.addrs()[0]);
-    // The server runs until Ctrl-C.
+    // The server runs until Ctrl-C or SIGTERM.
     server.run().await?;
     node.shutdown().await;
     Ok(())

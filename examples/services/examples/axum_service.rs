@@ -24,6 +24,7 @@ use clap::Parser;
 use serde::{Deserialize, Serialize};
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, Node, NodeConfig, NodeHandle, NodeRole, RemoteMessage, Threads};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Counts the words of a string. Any free worker runs this task.
 #[starling::task]
@@ -110,15 +111,27 @@ async fn start_node(join: Option<&str>) -> anyhow::Result<Node> {
     Ok(Node::start(config).await?)
 }
 
+/// Ends at Ctrl-C, or at the SIGTERM of Kubernetes, Docker or systemd.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let node = start_node(options.join.as_deref()).await?;
     let router = Router::new().route("/words", get(count)).with_state(node.handle());
     let listener = tokio::net::TcpListener::bind(options.listen).await?;
+    let stop = stop_signal()?;
     println!("other services join with --join {}", node.listen_addrs()[0]);
     println!("listening on http://{}", listener.local_addr()?);
-    axum::serve(listener, router).with_graceful_shutdown(async { drop(tokio::signal::ctrl_c().await) }).await?;
+    axum::serve(listener, router).with_graceful_shutdown(stop).await?;
     node.shutdown().await;
     Ok(())
 }

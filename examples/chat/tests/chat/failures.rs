@@ -1,5 +1,7 @@
 //! A room goes on when its replica is lost, and has each line once.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use chat::room::Say;
 use chat::store::Line;
@@ -48,6 +50,16 @@ async fn a_room_survives_a_kill_a_partition_and_a_shutdown_of_its_replica() -> R
     last.say("the end").await?;
     expected.push("the end".to_owned());
     assert_eq!(last.hear(expected.len()).await?, expected, "a repeated id is ignored");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_stall_of_redis_closes_no_socket() -> Result<()> {
+    let service = Service::start().await?;
+    service.stall_redis(Duration::from_secs(2))?;
+    let mut guest = service.enter(0, "kitchen").await?;
+    guest.say("hello").await?;
+    assert_eq!(guest.hear(1).await?, ["hello"]);
     Ok(())
 }
 

@@ -89,6 +89,15 @@ impl Service {
         Ok(())
     }
 
+    /// Makes Redis hold back all answers for this long.
+    pub fn stall_redis(&self, duration: Duration) -> Result<()> {
+        let mut command = Command::new("redis-cli");
+        command.arg("-s").arg(self.redis.folder.path().join("socket"));
+        let output = command.args(["client", "pause", &duration.as_millis().to_string()]).output()?;
+        anyhow::ensure!(output.stdout == b"OK\n", "Redis has not paused: {output:?}");
+        Ok(())
+    }
+
     pub async fn enter(&self, replica: usize, room: &str) -> Result<Guest> {
         Ok(Guest(connect_async(format!("ws://{}/rooms/{room}", self.addresses[replica])).await?.0))
     }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole, Ticket, TicketRole};
 
@@ -25,7 +26,7 @@ fn two_services_share_an_actor(name: &str) {
     let second = Service::start(&program, first.node.as_deref(), secret.to_text());
     assert_eq!(second.words("that+is"), serde_json::json!({ "words": 2, "total": 8 }));
     assert_eq!(first.words("the+question"), serde_json::json!({ "words": 2, "total": 10 }));
-    second.interrupt();
+    second.stop(Signal::SIGTERM);
     assert_eq!(first.words("whether"), serde_json::json!({ "words": 1, "total": 11 }));
     first.interrupt();
 }
