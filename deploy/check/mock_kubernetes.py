@@ -50,6 +50,10 @@ def is_peer(peer: Any, pod: Pod) -> bool:
     return is_in_namespace and matches(peer.get("podSelector", {}), pod.labels)
 
 
+def is_parallel(stateful_set: Any) -> bool:
+    return bool(stateful_set.get("podManagementPolicy") == "Parallel")
+
+
 class Kubernetes:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -61,7 +65,10 @@ class Kubernetes:
 
     def apply(self, text: str) -> None:
         for document in filter(None, yaml.safe_load_all(text)):
-            self.objects[document["kind"], document["metadata"]["name"]] = document
+            key = document["kind"], document["metadata"]["name"]
+            if document["kind"] == "StatefulSet" and key in self.objects:
+                assert is_parallel(self.objects[key]["spec"]) == is_parallel(document["spec"]), "the field is immutable"
+            self.objects[key] = document
 
     def set_data(self, kind: str, name: str, data: Mapping[str, str]) -> None:
         """Creates or replaces a ConfigMap or Secret."""
@@ -75,36 +82,50 @@ class Kubernetes:
         return {key: base64.b64decode(value).decode() for key, value in self.objects["Secret", name]["data"].items()}
 
     def reconcile(self) -> list[str]:
-        """Starts missing StatefulSet pods in order, and one pod per Deployment. Returns the pods that lack a Secret."""
+        """Starts the missing pods of StatefulSets, and one pod per Deployment. Returns the pods that lack a Secret."""
         pending = []
-        for name, template in self._desired_pods():
-            if name not in self.pods:
-                try:
-                    self._wait_for_readiness(self.start_pod(name, template), template["spec"]["containers"][0])
-                except MissingSecret:
-                    pending.append(name)
+        for names, template in self._pod_batches():
+            started = []
+            for name in names:
+                if name not in self.pods:
+                    try:
+                        started.append(self.start_pod(name, template))
+                    except MissingSecret:
+                        pending.append(name)
+            for container in started:
+                self._wait_for_readiness(container, template["spec"]["containers"][0])
         return pending
 
-    def _desired_pods(self) -> Iterator[tuple[str, Any]]:
+    def _pod_batches(self) -> Iterator[tuple[list[str], Any]]:
+        """The names of pods that start together, with their template. Each batch waits for the previous one."""
         for name, spec in self._specs("StatefulSet").items():
-            yield from ((f"{name}-{index}", spec["template"]) for index in range(spec["replicas"]))
+            names = [f"{name}-{index}" for index in range(spec["replicas"])]
+            if is_parallel(spec):
+                yield names, spec["template"]
+            else:
+                yield from (([pod], spec["template"]) for pod in names)
         deployments = self._specs("Deployment").items()
-        yield from ((name, spec["template"]) for name, spec in deployments if spec.get("replicas", 1))
+        yield from (([name], spec["template"]) for name, spec in deployments if spec.get("replicas", 1))
 
     def _specs(self, kind: str) -> dict[str, Any]:
         return {name: manifest["spec"] for (object_kind, name), manifest in self.objects.items() if object_kind == kind}
 
     def _wait_for_readiness(self, container: Container, spec: Any) -> None:
-        if "readinessProbe" in spec:
-            port = {each["name"]: each["containerPort"] for each in spec["ports"]}[
-                spec["readinessProbe"]["tcpSocket"]["port"]
-            ]
+        probe = spec.get("readinessProbe")
+        if probe is None:
+            return
+        ports = {each["name"]: each["containerPort"] for each in spec["ports"]}
+        if request := probe.get("httpGet"):
+            url = f"http://{container.address}:{ports[request['port']]}{request['path']}"
+            command = ["curl", "--fail", "--silent", "--max-time", "5", url]
+        else:
+            command = ["bash", "-c", f": </dev/tcp/{container.address}/{ports[probe['tcpSocket']['port']]}"]
 
-            def is_ready() -> bool:
-                assert not container.has_exited(), f"{container.spec.name} has exited"
-                return container.attempt("bash", "-c", f": </dev/tcp/{container.address}/{port}").returncode == 0
+        def is_ready() -> bool:
+            assert not container.has_exited(), f"{container.spec.name} has exited"
+            return container.attempt(*command).returncode == 0
 
-            wait_until(f"{container.spec.name} is ready", is_ready)
+        wait_until(f"{container.spec.name} is ready", is_ready)
 
     def start_pod(self, name: str, template: Any) -> Container:
         container = self.create_pod(name, template)

@@ -18,7 +18,7 @@ data:
   # Restarted pods get new addresses. Nodes resolve these names again whenever a scheduler is lost.
   node.toml: |
     join = ["starling-0.starling", "starling-1.starling", "starling-2.starling"]
-    listen = ["0.0.0.0:8786"]
+    listen = [":8786"]
     secret-file = "/run/secrets/starling/secret"
     python = "/usr/local/bin/python3"
 ---
@@ -42,6 +42,8 @@ metadata:
 spec:
   replicas: 3
   serviceName: starling
+  # No pod of a new cluster is ready before all have started, and a lost pod must not keep the others from returning.
+  podManagementPolicy: Parallel
   # Nodes of distant releases refuse each other, so an upgrade restarts all pods together (docs/deployment.md).
   updateStrategy: {type: OnDelete}
   selector:
@@ -72,10 +74,10 @@ spec:
           # The three pods found the cluster together. One that has lost its volume only joins.
           args: [--role, scheduler, --bootstrap-together, --data-dir, /var/lib/starling/data]
           ports: [{name: node, containerPort: 8786}, {name: dashboard, containerPort: 8787}]
-          # A scheduler is ready before it has a leader: the next pod starts only then.
           readinessProbe:
-            tcpSocket: {port: node}
-          # The kernel accepts connections even for a frozen process.
+            httpGet: {path: /ready, port: dashboard}
+            timeoutSeconds: 5
+          # Restarts a frozen scheduler, and one that has stopped voting after a disk error.
           livenessProbe:
             httpGet: {path: /health, port: dashboard}
             timeoutSeconds: 5

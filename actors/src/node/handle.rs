@@ -238,12 +238,19 @@ impl NodeHandle {
     pub fn check_ready(&self) -> Result<(), NotReady> {
         match self.quorum_member.as_ref().filter(|member| !member.is_surplus()) {
             _ if self.leader_health.is_leaving() => Err(NotReady::Leaving),
+            Some(member) if member.quorum.failure().is_some() => Err(NotReady::Stalled),
             Some(member) if self.has_leader() => member.check_ready(),
             None if self.leaders.known().is_some_and(|(_, leader)| self.mesh.member(leader).is_some()) => {
                 self.leader_health.check_ready()
             }
             _ => Err(NotReady::NoLeader),
         }
+    }
+
+    /// The reason why this node has stopped voting and storing the cluster's state until it is restarted, such as a
+    /// disk error. A liveness probe should fail while there is one, as `/health` does.
+    pub fn voter_failure(&self) -> Option<String> {
+        self.quorum_member.as_ref().filter(|member| !member.is_leaving())?.quorum.failure()
     }
 
     /// As [`Node::check_safe_to_stop`](super::Node::check_safe_to_stop).

@@ -62,6 +62,8 @@ impl From<CoordinationError> for SourceError {
 pub(crate) trait DashboardSource: Send + Sync + 'static {
     /// The state of the cluster as this node sees it. Does not need a leader.
     fn status(&self) -> NodeStatus;
+    /// Returns whether this node has stopped voting until it is restarted.
+    fn has_failed(&self) -> bool;
     /// The reason why this node is not ready, if it is not.
     fn not_ready(&self) -> Option<String>;
     /// The reason why the cluster needs this node, if it does.
@@ -138,6 +140,10 @@ impl DashboardSource for ClusterSource {
             ClusterHandle::Node(node) => node.status(),
             ClusterHandle::Client(_, status) => status.read().clone(),
         }
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(&self.handle, ClusterHandle::Node(node) if node.voter_failure().is_some())
     }
 
     fn not_ready(&self) -> Option<String> {

@@ -68,6 +68,10 @@ impl DashboardSource for FakeCluster {
         }
     }
 
+    fn has_failed(&self) -> bool {
+        false
+    }
+
     fn not_ready(&self) -> Option<String> {
         None
     }

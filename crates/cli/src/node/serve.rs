@@ -62,7 +62,7 @@ pub(crate) struct NodeOptions {
 
     /// The address to listen on. May be given several times. The default is /ip4/0.0.0.0/tcp/8786 for a scheduler and
     /// for the first node, and /ip4/0.0.0.0/tcp/0 for other nodes, which is a free port. A node that joins
-    /// through IPv6, or whose machine has no IPv4, also listens on /ip6/::.
+    /// through IPv6, or whose machine has no IPv4, also listens on /ip6/::. Pass :PORT to change only the port.
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<String>,
 
@@ -280,7 +280,7 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     let listen =
         match (options.no_listen || (file.no_listen && options.listen.is_empty()), listen_args.is_empty(), role) {
             (true, _, _) => Vec::new(),
-            (false, false, _) => parse_addrs(listen_args)?,
+            (false, false, _) => default_listen::parse(listen_args, &join)?,
             (false, true, NodeRole::Scheduler) => default_listen::addrs(DEFAULT_PORT, &join),
             (false, true, NodeRole::Auto) if is_first_node || bootstraps_together => {
                 default_listen::addrs(DEFAULT_PORT, &join)

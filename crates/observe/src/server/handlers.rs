@@ -42,8 +42,10 @@ pub(super) async fn session(State(server): State<Arc<ServerState>>, request_head
     (StatusCode::NO_CONTENT, headers).into_response()
 }
 
-pub(super) async fn health() -> &'static str {
-    "ok\n"
+pub(super) async fn health(State(server): State<Arc<ServerState>>) -> Response {
+    // This route needs no token, so the answer omits the cause, which names files.
+    let problem = "this node has stopped voting: its log has the cause, and it must be restarted";
+    probe_response("ok\n", server.watcher.source().has_failed().then(|| problem.to_owned()))
 }
 
 pub(super) async fn ready(State(server): State<Arc<ServerState>>) -> Response {

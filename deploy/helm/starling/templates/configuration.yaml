@@ -6,7 +6,7 @@ metadata:
 data:
   node.toml: |
     join = {{ include "starling.schedulers" . }}
-    listen = ["0.0.0.0:8786"]
+    listen = [":8786"]
     secret-file = "/run/secrets/starling/secret"
     python = "/usr/local/bin/python3"
 {{- if not .Values.existingSecret }}

@@ -15,6 +15,9 @@ spec:
 {{- if and $present (ne (int $present.spec.replicas) (int .Values.scheduler.replicas)) }}
 {{- fail (printf "scheduler.replicas must stay %d, or the voters could lose their majority: install another release" (int $present.spec.replicas)) }}
 {{- end }}
+{{- if and $present (ne $present.spec.podManagementPolicy "Parallel") }}
+{{- fail (printf "Kubernetes cannot change the pod management policy. Run this command, which keeps the pods and volumes, and upgrade again: kubectl --namespace %s delete statefulset %s --cascade=orphan" .Release.Namespace .Release.Name) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -23,6 +26,8 @@ metadata:
 spec:
   replicas: {{ .Values.scheduler.replicas }}
   serviceName: {{ .Release.Name }}
+  # No pod of a new cluster is ready before all have started, and a lost pod must not keep the others from returning.
+  podManagementPolicy: Parallel
   # Nodes of distant releases refuse each other, so an upgrade restarts all pods together.
   updateStrategy: {type: OnDelete}
   selector:
@@ -57,9 +62,9 @@ spec:
             - --bootstrap-together
             {{- end }}
           ports: [{name: node, containerPort: 8786}, {name: dashboard, containerPort: 8787}]
-          # A scheduler is ready before it has a leader: the next pod starts only then.
           readinessProbe:
-            tcpSocket: {port: node}
+            httpGet: {path: /ready, port: dashboard}
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /health, port: dashboard}
             timeoutSeconds: 5

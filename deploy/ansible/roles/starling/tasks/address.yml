@@ -29,4 +29,7 @@
 
 - name: Keep the address
   ansible.builtin.set_fact:
-    starling_join: "{{ '127.0.0.1' if starling_part == 'scheduler' else starling_found.stdout }}:{{ starling_port }}"
+    # Without brackets, the port would be read as a part of an IPv6 address.
+    starling_join: "{{ '[' ~ starling_host ~ ']' if ':' in starling_host else starling_host }}:{{ starling_port }}"
+  vars:
+    starling_host: "{{ '127.0.0.1' if starling_part == 'scheduler' else starling_found.stdout }}"
