@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use starling_core::directory::{Directory, Effects, Event, FromNode, HeldName, LinkId, ToNode};
+use starling_core::directory::{ActorState, Directory, Effects, Event, FromNode, HeldName, LinkId, ToNode};
 use starling_core::ids::{NodeId, Term, Time};
 use starling_core::protocol::{LedgerEntry, LedgerState};
 use starling_runtime::inbox::Inbox;
@@ -39,6 +39,8 @@ pub(crate) enum DirectoryInput {
     NodeDown { node: NodeId },
     /// Asks for the term, and whether the actor of this name is starting for the first time. Only a leader replies.
     DescribeStart { name: String, reply: oneshot::Sender<(LeaderTerm, bool)> },
+    /// Asks for the number of actors in each state. Only a leader replies.
+    Count { reply: oneshot::Sender<Vec<(ActorState, u64)>> },
     /// Restores an actor that was given up. Only a leader replies, with its term and the actor's spec id.
     Restore { name: String, reply: oneshot::Sender<(LeaderTerm, Result<u64, String>)> },
 }
@@ -235,6 +237,12 @@ impl NodeActor for DirectoryActor {
                     let _ = reply.send((term.clone(), machine.is_first_start(&name)));
                 }
             }
+            DirectoryInput::Count { reply } => {
+                if let Some(LeadingDirectory { machine, .. }) = &self.leader_state {
+                    // An error means that the client has stopped waiting.
+                    let _ = reply.send(machine.counts());
+                }
+            }
             DirectoryInput::Restore { name, reply } => {
                 if let Some(LeadingDirectory { machine, term, .. }) = &mut self.leader_state {
                     // An error means that the client has stopped waiting.
@@ -291,6 +299,13 @@ async fn propose_entries(
             inbox.push(DirectoryInput::Logged { term: term.id, entry, outcome });
         }
     }
+}
+
+/// The number of actors with names in each state. `None` if this node does not lead.
+pub(crate) async fn counts(inbox: &Inbox<DirectoryInput>) -> Option<Vec<(ActorState, u64)>> {
+    let (reply, answer) = oneshot::channel();
+    inbox.extend_when_free([DirectoryInput::Count { reply }]).await;
+    answer.await.ok()
 }
 
 /// Restores an actor that was given up, and waits until it is in the ledger. `None` if this node does not lead.

@@ -154,6 +154,13 @@ impl LinkAcceptor {
                 let metrics = tokio::task::spawn_blocking(move || self.actors.busiest_metrics(LISTED_MAX));
                 return question::answer(link, async { metrics.await.unwrap_or_default() }).await;
             }
+            (Ok(Hello::ActorSeries), _) => {
+                let series = async { tokio::task::spawn_blocking(move || self.actors.series()).await.unwrap_or_default() };
+                return question::answer(link, series).await;
+            }
+            (Ok(Hello::ActorCounts), inboxes) => {
+                return question::answer(link, async { directory_actor::counts(&inboxes?.directory).await }).await;
+            }
             (Ok(Hello::Leads { term }), _) => return self.leaders.observe_claim(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();

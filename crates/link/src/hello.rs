@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Term, WorkerId};
 use starling_core::wire::{KindInfo, WorkerInfo};
+use starling_core::protocol::V16;
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 
@@ -94,6 +95,12 @@ pub enum Hello {
     /// To a worker: requests the job's tasks that have been running longest. The answer is a list of tasks, each with
     /// its time in microseconds.
     RunningTasks { job: JobId },
+    /// To any node but a client: requests the counters of all actors that the node has hosted. The answer is a list of
+    /// [`ActorSeries`](starling_remote::ActorSeries).
+    ActorSeries,
+    /// To the leader: requests the number of actors with names in each state. The answer is an optional list of states
+    /// with their counts, which only the leader has.
+    ActorCounts,
 }
 
 impl Hello {
@@ -117,6 +124,8 @@ impl Hello {
             Hello::Snapshots => LinkTerms::new("the snapshots of actors", Worker, Worker),
             Hello::AcceptSnapshot { .. } => LinkTerms::new("restoring an actor", Client, Full),
             Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker),
+            Hello::ActorSeries => LinkTerms::new("the counters of actors", Viewer, Worker).since(V16),
+            Hello::ActorCounts => LinkTerms::new("the number of actors", Viewer, Full).since(V16),
             Hello::EntityAdmin => LinkTerms::new("managing entities", Full, Full),
             Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full),
             Hello::Commits => LinkTerms::new("the health of the leader", Viewer, Full),

@@ -20,6 +20,7 @@
 //! - `server`: the routes. `assets`: the static files.
 
 mod access;
+mod actor_series;
 mod actors;
 mod assets;
 mod entities;

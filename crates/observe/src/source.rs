@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use parking_lot::RwLock;
 use starling_actors::coordination::{CoordinationError, LoggedEvent};
 use starling_actors::{
-    ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile, ProfileError,
+    ActorState, ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile, ProfileError,
     SchedulerInfo, Scope, WorkerVitals,
 };
 use starling_core::explain::Explanation;
@@ -22,6 +22,7 @@ use starling_core::task_state::TaskState;
 use starling_core::task_stream::StreamPage;
 use starling_runtime::task::ClientError;
 
+use crate::actor_series::HostSeries;
 use crate::actors::HostMetrics;
 
 /// The errors of a query.
@@ -94,6 +95,10 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     async fn actors(&self) -> Result<Vec<ActorStatus>, SourceError>;
     /// The metrics of the actors on the nodes that respond.
     async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError>;
+    /// The counters of the actors on the nodes that respond.
+    async fn actor_series(&self) -> Result<Vec<HostSeries>, SourceError>;
+    /// The number of actors with names in each state. `None` if the leader does not tell it.
+    async fn actor_counts(&self) -> Result<Option<Vec<(ActorState, u64)>>, SourceError>;
     /// `None` if the cluster has no entities.
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError>;
     /// The metrics of the workers that respond. Does not involve the scheduler.
@@ -236,6 +241,15 @@ impl DashboardSource for ClusterSource {
     async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError> {
         let hosts = self.cluster().await?.actor_metrics().await.into_iter();
         Ok(hosts.map(|(member, actors)| HostMetrics { node: member.node, name: member.info.name, actors }).collect())
+    }
+
+    async fn actor_series(&self) -> Result<Vec<HostSeries>, SourceError> {
+        let hosts = self.cluster().await?.actor_series().await.into_iter();
+        Ok(hosts.map(|(member, series)| HostSeries { node: member.node, name: member.info.name, series }).collect())
+    }
+
+    async fn actor_counts(&self) -> Result<Option<Vec<(ActorState, u64)>>, SourceError> {
+        Ok(self.cluster().await?.actor_counts().await)
     }
 
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError> {

@@ -26,6 +26,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::access::TokenSource;
+use crate::actor_series::HostSeries;
 use crate::actors::HostMetrics;
 use crate::source::{DashboardSource, HasWhat, SourceError};
 use crate::{Dashboard, Token, Viewer};
@@ -207,6 +208,14 @@ impl DashboardSource for FakeCluster {
         (totals.name, totals.type_name) = ("totals".to_owned(), "services::Total".to_owned());
         (totals.handled, totals.handling_times.counts[1]) = (3, 3);
         Ok(vec![HostMetrics { node: NODE, name: "alpha".to_owned(), actors: vec![totals] }])
+    }
+
+    async fn actor_series(&self) -> Result<Vec<HostSeries>, SourceError> {
+        Ok(Vec::new())
+    }
+
+    async fn actor_counts(&self) -> Result<Option<Vec<(ActorState, u64)>>, SourceError> {
+        Ok(None)
     }
 
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError> {

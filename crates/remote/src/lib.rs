@@ -58,6 +58,7 @@ pub use group::{Broadcast, Group};
 #[doc(hidden)]
 pub use hosting::draining::DrainDeadlines;
 pub use hosting::snapshots::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
+pub use hosting::totals::ActorSeries;
 pub use mailbox::delivery::{Accepts, Delivered};
 pub use mailbox::dispatch::Handling;
 #[doc(hidden)]

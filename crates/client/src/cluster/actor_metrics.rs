@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use serde::de::DeserializeOwned;
+use starling_core::directory::ActorState;
 use starling_core::protocol::EntityOverview;
 use starling_link::{Hello, question};
-use starling_remote::ActorMetrics;
+use starling_remote::{ActorMetrics, ActorSeries};
 use starling_runtime::mesh::{Member, Mesh, Role};
 use tokio::time::timeout;
 
@@ -22,11 +24,23 @@ impl Cluster {
     #[doc(hidden)]
     #[inline(never)]
     pub fn actor_metrics(&self) -> BoxFuture<'_, Vec<(Member, Vec<ActorMetrics>)>> {
-        let mesh = self.mesh();
-        let hosts = mesh.members().into_iter().filter(|member| member.info.role != Role::Client);
-        let requests: Vec<BoxFuture<'_, _>> = hosts.map(|member| request_metrics(mesh, member).boxed()).collect();
-        let replies = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect::<Vec<_>>();
-        replies.map(|replies| replies.into_iter().flatten().collect()).boxed()
+        ask_hosts(self.mesh(), &Hello::ActorMetrics)
+    }
+
+    /// The counters of each node's actors, including those that have ended. Nodes of 0.5.0 are omitted, and so are nodes
+    /// that do not answer within 2 seconds.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn actor_series(&self) -> BoxFuture<'_, Vec<(Member, Vec<ActorSeries>)>> {
+        ask_hosts(self.mesh(), &Hello::ActorSeries)
+    }
+
+    /// The number of actors with names in each state. `None` if the leader is of 0.5.0, or does not answer within 2 seconds.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn actor_counts(&self) -> BoxFuture<'_, Option<Vec<(ActorState, u64)>>> {
+        let ask = async { question::ask(self.mesh(), self.leader()?, &Hello::ActorCounts).await.ok()? };
+        timeout(REQUEST_TIMEOUT, ask).map(|answer| answer.ok().flatten()).boxed()
     }
 
     /// The leader's report on entities. `None` if the cluster has none, or the leader does not answer within 2 seconds.
@@ -38,7 +52,15 @@ impl Cluster {
     }
 }
 
-async fn request_metrics(mesh: &Mesh, member: Member) -> Option<(Member, Vec<ActorMetrics>)> {
-    let metrics = timeout(REQUEST_TIMEOUT, question::ask(mesh, member.node, &Hello::ActorMetrics)).await.ok()?.ok()?;
-    Some((member, metrics))
+/// Asks all nodes that may host actors, and returns the answers that arrive in time.
+fn ask_hosts<'a, T: DeserializeOwned + Send + 'a>(mesh: &'a Mesh, hello: &'a Hello) -> BoxFuture<'a, Vec<(Member, T)>> {
+    let hosts = mesh.members().into_iter().filter(|member| member.info.role != Role::Client);
+    let requests: Vec<BoxFuture<'a, _>> = hosts.map(|member| ask_host(mesh, member, hello).boxed()).collect();
+    let replies = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect::<Vec<_>>();
+    replies.map(|replies| replies.into_iter().flatten().collect()).boxed()
+}
+
+async fn ask_host<T: DeserializeOwned>(mesh: &Mesh, member: Member, hello: &Hello) -> Option<(Member, T)> {
+    let answer = timeout(REQUEST_TIMEOUT, question::ask(mesh, member.node, hello)).await.ok()?.ok()?;
+    Some((member, answer))
 }

@@ -29,6 +29,19 @@ impl Directory {
         names.into_iter().filter_map(|name| self.status_of(name)).collect()
     }
 
+    /// The number of actors with names in each state that occurs.
+    pub fn counts(&self) -> Vec<(ActorState, u64)> {
+        let mut counts = vec![(ActorState::Registered, self.registered.len() as u64)];
+        for spawned in self.spawned.values() {
+            let state = spawned.state();
+            match counts.iter_mut().find(|(counted, _)| *counted == state) {
+                Some((_, count)) => *count += 1,
+                None => counts.push((state, 1)),
+            }
+        }
+        counts
+    }
+
     fn status_of(&self, name: &str) -> Option<ActorStatus> {
         let name_of = |node: Option<NodeId>| Some(self.nodes.get(&node?)?.info.name.clone());
         if let Some(spawned) = self.spawned.get(name) {

@@ -16,6 +16,7 @@ use starling_core::task_state::TaskState;
 use tokio::time::timeout;
 
 use super::{ServerState, error_response};
+use crate::actor_series;
 use crate::actors::{self, ActorMetricsView};
 use crate::api::{
     ActorView, Counts, ExchangeView, ExplanationView, GraphNodeView, GraphView, Overview, TaskView, TasksView,
@@ -70,16 +71,16 @@ pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Resp
     let mut text = metrics::text(&overview);
     if overview.cluster.leader.is_some() {
         let source = server.watcher.source();
-        let (demand, rows, entity_overview) = tokio::join!(
+        let (demand, actors_text, entity_overview) = tokio::join!(
             timeout(DEMAND_TIMEOUT, source.demand()),
-            timeout(ACTORS_TIMEOUT, actors::query_rows(source)),
+            timeout(ACTORS_TIMEOUT, actor_series::query_text(source)),
             timeout(ACTORS_TIMEOUT, source.entities()),
         );
         if let Ok(Ok(demand)) = demand {
             text += &metrics::demand_text(&demand);
         }
-        if let Ok(Ok(rows)) = rows {
-            text += &actors::metrics_text(rows);
+        if let Ok(Ok(actors_text)) = actors_text {
+            text += &actors_text;
         }
         if let Ok(Ok(Some(entity_overview))) = entity_overview {
             text += &starling_actors::metrics::entity_metrics(&entity_overview, &source.status());

@@ -39,6 +39,7 @@ use crate::hosting::hosted::HostedActor;
 use crate::hosting::snapshots::Snapshots;
 use crate::hosting::table::ActorTable;
 use crate::links::peer::{LinkLost, RemotePeer, RemoteTarget};
+use crate::hosting::totals::ActorSeries;
 use crate::mailbox::metrics::{ActorMetrics, restart_sampling};
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::{ActorId, LINK_TERMS, ToHost};
@@ -259,6 +260,12 @@ impl Actors {
     #[doc(hidden)]
     pub fn busiest_metrics(&self, count: usize) -> Vec<ActorMetrics> {
         self.shared.table.busiest_metrics(count)
+    }
+
+    /// The counters of all actors that this node has ever hosted. It visits all actors, so call it where blocking is allowed.
+    #[doc(hidden)]
+    pub fn series(&self) -> Vec<ActorSeries> {
+        self.shared.table.series()
     }
 
     /// Sends a request to a node and waits for the answer.

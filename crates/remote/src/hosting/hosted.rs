@@ -17,6 +17,7 @@ use crate::error::RegisterError;
 use crate::hosting::drain_state::DrainState;
 use crate::hosting::link_flow::LinkFlow;
 use crate::hosting::local_flow::LocalFlow;
+use crate::hosting::totals::Reported;
 use crate::mailbox::delivery::Control;
 use crate::mailbox::dispatch::{AnyAddr, DispatchTable, Handling};
 use crate::mailbox::end_observer::{EndObserver, Observations};
@@ -48,6 +49,7 @@ pub(crate) struct HostedActor {
     /// Lookups find the actor only once it has won its name.
     pub(crate) claim: Mutex<ClaimState>,
     pub(crate) drain: DrainState,
+    pub(crate) reported: Reported,
 }
 
 impl HostedActor {
@@ -81,6 +83,7 @@ impl HostedActor {
             is_suspended: AtomicBool::new(false),
             claim: Mutex::new(if is_spawned || is_group_member { ClaimState::Won } else { ClaimState::Pending }),
             drain: DrainState::default(),
+            reported: Reported::default(),
         })
     }
 

@@ -12,3 +12,4 @@ pub(crate) mod link_flow;
 pub(crate) mod local_flow;
 pub(crate) mod snapshots;
 pub(crate) mod table;
+pub(crate) mod totals;

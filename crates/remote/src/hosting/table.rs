@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::error::RegisterError;
 use crate::hosting::hosted::HostedActor;
+use crate::hosting::totals::{ActorSeries, Totals};
 use crate::mailbox::end_observer::{EndWatch, Observations};
 use crate::mailbox::metrics::ActorMetrics;
 use crate::protocol::end_reason::EndReason;
@@ -36,6 +37,7 @@ pub(crate) struct ActorTable {
     /// The actors that the drain of a leaving node has last seen busy.
     pub(crate) busy_in_drain: Mutex<Vec<ActorId>>,
     is_suspended: AtomicBool,
+    totals: Mutex<Totals>,
     inner: Mutex<ActorTableState>,
 }
 
@@ -186,6 +188,14 @@ impl ActorTable {
         busiest.map(|hosted| hosted.metrics()).collect()
     }
 
+    /// Brings the counters of all actors up to date, and returns them.
+    pub(crate) fn series(&self) -> Vec<ActorSeries> {
+        for hosted in self.all() {
+            self.totals.lock().add_running(&hosted);
+        }
+        self.totals.lock().series()
+    }
+
     /// Watches the end of an actor, which may have ended already.
     pub(crate) fn watch_end(&self, id: ActorId) -> EndWatch {
         let mut inner = self.lock();
@@ -218,6 +228,7 @@ impl ActorTable {
         hosted.is_removed.store(true, Ordering::Release);
         let watchers = inner.watched.remove(&id);
         drop(inner);
+        self.totals.lock().add(&hosted);
         if let Some(watchers) = watchers {
             watchers.send_replace(Some(reason.clone()));
         }
