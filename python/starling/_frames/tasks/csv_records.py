@@ -341,7 +341,7 @@ def _mask_quoted(
 ) -> int:
     """Overwrites a field from after its opening quote. Returns the position after it, which lies beyond the text if the
     field does not end."""
-    end = _match_end(quoted_text, text, start)
+    end = _find_end_of_quoted(text, start, quoted_text, csv_format)
     if text[end : end + 1] != csv_format["quote"]:
         masked[start:] = _HIDDEN * (len(text) - start)
         return len(text) + 1
@@ -352,6 +352,19 @@ def _mask_quoted(
     masked[start : end + 1] = _HIDDEN * (end - start) + _MISPLACED
     # While pandas looks for a second quote, it takes even an escape or a comment character for an ordinary one.
     return end + 2 if csv_format["doubles_quotes"] else end + 1
+
+
+@PortableFunction
+def _find_end_of_quoted(text: bytes, start: int, quoted_text: re.Pattern[bytes], csv_format: CsvFormat) -> int:
+    """The position of the closing quote of a field, or the end of the text."""
+    if csv_format["escape"]:
+        return _match_end(quoted_text, text, start)
+    # This skips long text many times faster than the pattern.
+    quote = csv_format["quote"]
+    end = text.find(quote, start)
+    while end >= 0 and csv_format["doubles_quotes"] and text.startswith(quote, end + 1):
+        end = text.find(quote, end + 2)
+    return end if end >= 0 else len(text)
 
 
 @PortableFunction
