@@ -6,7 +6,7 @@ use std::time::Duration;
 use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
 use starling_runtime::mesh::{Mesh, MeshLimits, Multiaddr, NetworkSwitch};
-use starling_runtime::secret::{ClusterSecret, Ticket};
+use starling_runtime::secret::{ClusterSecret, Ticket, WeakSecret};
 use starling_runtime::store::{MemoryConfig, SharedLimit};
 
 use crate::data_dir::{ClusterLabel, DataDir};
@@ -56,8 +56,12 @@ pub struct NodeConfig {
     /// Addresses of nodes in the mesh to join. The first that answers is joined. Empty only for the first node of a
     /// mesh.
     pub join: Vec<Multiaddr>,
-    /// The cluster's secret, or a [ticket](NodeConfig::with_ticket). With `None`, everybody who can reach the port is
-    /// admitted.
+    /// The cluster's secret, or a [ticket](NodeConfig::with_ticket). A node that listens beyond loopback needs one.
+    ///
+    /// With `None`, the node takes the user's default secret, as the command line and clients do: that of
+    /// `STARLING_SECRET`, or `~/.config/starling/secret`, which is created for a cluster on loopback. If the file cannot be
+    /// created, the loopback nodes and clients of this process share a generated secret. A node that neither listens nor
+    /// joins touches no secret file. Only [`MeshOptions::insecure`] makes a node run without a secret.
     pub secret: Option<ClusterSecret>,
     /// The number of tasks that a worker runs at the same time, at least 1.
     pub nthreads: u32,
@@ -142,8 +146,8 @@ impl MeshOptions {
         self
     }
 
-    /// Says that the node is meant to listen beyond loopback without a secret, so that it does not warn. Anybody who can
-    /// reach it may then run its tasks and call its actors.
+    /// Runs the node without a secret, as `--insecure` does, unless [`NodeConfig::secret`] is set. Anybody who can reach
+    /// the node may then run its tasks, call its actors and read its entities. On loopback, that is every user of the machine.
     #[must_use]
     pub fn insecure(mut self) -> MeshOptions {
         self.is_insecure = true;
@@ -271,4 +275,7 @@ pub enum Stopped {
     /// An internal actor panicked. This is a bug in Starling.
     #[error("the {0} actor crashed with an internal error; please report it with the node's log")]
     Fault(&'static str),
+    /// The nodes of [`MeshOptions::bootstrap_together`] have met, and their secret is too weak for a new cluster.
+    #[error("no cluster was started: {0}")]
+    WeakSecret(WeakSecret),
 }

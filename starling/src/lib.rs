@@ -207,7 +207,7 @@ pub mod mesh {
     pub use starling_runtime::mesh::{MeshError, Multiaddr, Role, parse_addr};
 }
 pub use starling_runtime::parts::Parts;
-pub use starling_runtime::secret::{Authority, ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
+pub use starling_runtime::secret::{Authority, ClusterSecret, Ticket, TicketError, TicketId, TicketRole, WeakSecret};
 pub use starling_runtime::store::{MemoryConfig, MemoryConfigError};
 pub use starling_runtime::task::{
     AsCompleted, Call, ClientError, Delayed, DrawError, Future, FutureStatus, Graph, GraphClient, JsonCallError,

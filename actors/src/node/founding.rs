@@ -13,9 +13,12 @@ use starling_core::ids::NodeId;
 use starling_link::{Hello, NodeStatus, question};
 use starling_quorum::Quorum;
 use starling_runtime::mesh::{Member, Mesh, MeshError, Multiaddr, Role};
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use super::node_secret;
 use super::quorum_member::QuorumMember;
+use crate::node_config::Stopped;
 
 /// The interval between two dials of an address. A new leader serves entities only after 0.9 s, so a founder at the
 /// address of a lost voter is usually found before it has answered anything.
@@ -47,8 +50,13 @@ pub(super) async fn search_for_peers(mesh: Mesh, member: QuorumMember, addrs: Ve
 }
 
 /// Founds a cluster once a node answers at each address, if all of them are new and this one has the lowest id. Returns
-/// when this node belongs to a cluster.
-pub(super) async fn bootstrap_together(mesh: Mesh, quorum: Quorum, addrs: Vec<Multiaddr>) {
+/// when this node belongs to a cluster, or has stopped because the secret is too weak for a new one.
+pub(super) async fn bootstrap_together(
+    mesh: Mesh,
+    quorum: Quorum,
+    addrs: Vec<Multiaddr>,
+    stop: watch::Sender<Option<Stopped>>,
+) {
     let (mut found, mut last_missing, mut has_warned) = (BTreeMap::new(), Vec::new(), false);
     while quorum.is_new() {
         found.retain(|_, node| mesh.member(*node).is_some());
@@ -70,6 +78,10 @@ pub(super) async fn bootstrap_together(mesh: Mesh, quorum: Quorum, addrs: Vec<Mu
         let must_act = if is_valid { founders.first() == Some(&mesh.node()) } else { !has_warned };
         if missing.is_empty() && must_act && are_all_new(&mesh, founders).await {
             if is_valid {
+                if let Err(weakness) = node_secret::check_for_bootstrap(mesh.secret().as_ref()) {
+                    stop.send_replace(Some(Stopped::WeakSecret(weakness)));
+                    return mesh.close();
+                }
                 return quorum
                     .bootstrap()
                     .await

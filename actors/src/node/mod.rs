@@ -28,6 +28,7 @@ mod link_acceptor;
 mod lost_peers;
 mod mesh_transport;
 mod missing_voters;
+mod node_secret;
 mod profiler;
 mod quorum_member;
 mod readiness;

@@ -34,6 +34,7 @@ use super::join_retries::JoinRetries;
 use super::leader_health::LeaderHealth;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
+use super::node_secret;
 use super::profiler::Profiler;
 use super::quorum_member::{LEADER_TIMEOUT, QuorumMember};
 use super::registry_actor::{Locations, Locator, RegistryActor};
@@ -54,7 +55,7 @@ use super::{
 use crate::data_dir::addresses::RecordedAddresses;
 use crate::data_dir::stored::StoredDirectory;
 use crate::data_dir::{ClaimedDirectory, DataDir, peers};
-use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped, is_loopback};
+use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_link::background::spawn;
@@ -80,6 +81,7 @@ const RUN_AHEAD_US: u64 = 2_000;
 
 impl Node {
     pub(super) async fn start_mesh_and_actors(mut config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
+        config.secret = node_secret::choose(&config, &options)?;
         if config.role == NodeRole::Joining && config.secret.as_ref().is_some_and(|secret| secret.ticket().is_some()) {
             config.role = NodeRole::Worker;
         }
@@ -139,12 +141,6 @@ impl Node {
             }
             started => started?,
         };
-        if is_open_by_accident(&config, &options) {
-            tracing::warn!(
-                "this node listens beyond loopback without a secret, so anybody who can reach it may run its tasks and \
-                 call its actors: set `NodeConfig::secret`, or `MeshOptions::insecure` if that is intended"
-            );
-        }
         let startup = async {
             let startup = Startup::new(config, options, mesh.clone(), store, claimed, started_at)?;
             Startup { resumes_vote, ..startup }.run(events, &served_store).await
@@ -326,7 +322,10 @@ impl Startup {
         // This comes before joining, because other nodes may open links immediately.
         self.accept_links(events, &node_client, &snapshots);
         let founding = self.start_founding(&stop);
-        self.join_cluster().await?;
+        tokio::select! {
+            joined = self.join_cluster() => joined?,
+            weakness = node_secret::wait_for_refusal(stop.subscribe()) => return Err(weakness.into()),
+        }
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
             let (worker, retirement) = self.start_worker(&node_client, served_store, &departure)?;
             let first_link = self.register_worker(&worker).await?;
@@ -522,6 +521,7 @@ impl Startup {
                 self.mesh.clone(),
                 member.quorum.clone(),
                 self.config.join.clone(),
+                stop.clone(),
             ));
         }
         tasks.spawn(founding::search_for_peers(self.mesh.clone(), member.clone(), self.config.join.clone()));
@@ -544,6 +544,9 @@ impl Startup {
 
     /// Joins the mesh, unless the node already has. A node that can lead then bootstraps a cluster or awaits a leader.
     async fn join_cluster(&mut self) -> Result<(), NodeError> {
+        if self.config.join.is_empty() && !self.had_peers && !self.has_resumed {
+            node_secret::check_for_bootstrap(self.config.secret.as_ref())?;
+        }
         if self.joined.is_none() && !self.resumes_vote {
             let needs_others = |member: &QuorumMember| member.quorum.is_new() && !self.options.bootstraps_together;
             self.joined = if self.quorum_member.as_ref().is_none_or(needs_others) {
@@ -827,28 +830,5 @@ async fn watch_faults(
         tracing::error!(actor = name, "an actor crashed with an internal error");
         stop.send_replace(Some(Stopped::Fault(name)));
         mesh.close();
-    }
-}
-
-fn is_open_by_accident(config: &NodeConfig, options: &MeshOptions) -> bool {
-    config.secret.is_none() && !options.is_insecure && !config.listen.iter().all(is_loopback)
-}
-
-#[cfg(test)]
-mod tests {
-    use starling_runtime::mesh::parse_addr;
-    use starling_runtime::secret::ClusterSecret;
-
-    use super::*;
-
-    #[test]
-    fn a_node_beyond_loopback_needs_a_secret_or_its_programs_consent() {
-        let listening =
-            |address| NodeConfig { listen: vec![parse_addr(address).unwrap()], ..NodeConfig::new(NodeRole::Service) };
-        let (open, options) = (listening("/ip4/0.0.0.0/tcp/0"), MeshOptions::default());
-        assert!(is_open_by_accident(&open, &options));
-        assert!(!is_open_by_accident(&open, &MeshOptions::default().insecure()));
-        assert!(!is_open_by_accident(&NodeConfig { secret: Some(ClusterSecret::generate()), ..open }, &options));
-        assert!(!is_open_by_accident(&listening("/ip4/127.0.0.1/tcp/0"), &options));
     }
 }

@@ -8,6 +8,7 @@ use starling_quorum::QuorumError;
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::{MeshError, Multiaddr};
 use starling_runtime::recorder::RecordError;
+use starling_runtime::secret::{SecretError, WeakSecret};
 use starling_runtime::store::StoreStartError;
 
 /// The reasons why a node could not be started. Nothing of it is left running.
@@ -44,6 +45,18 @@ pub enum NodeError {
     /// The worker's memory options cannot be used.
     #[error(transparent)]
     Store(#[from] StoreStartError),
+    /// The node would listen at this address, which other machines can reach, and has no secret.
+    #[error(
+        "a node that listens on {0} needs a secret, or anybody who can reach it could run code: set `NodeConfig::secret`, \
+         as to `ClusterSecret::find(None, None)?.0`, or start it with `MeshOptions::insecure` to admit everybody"
+    )]
+    NoSecret(Multiaddr),
+    /// The node has no secret of its own, and the user's default secret is missing or unusable.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// The node would bootstrap a cluster with a secret that could be guessed.
+    #[error("no cluster was started: {0}")]
+    WeakSecret(#[from] WeakSecret),
 }
 
 /// The reasons why a data directory cannot be used. Nothing in it was changed.

@@ -72,7 +72,10 @@ pub enum Refusal {
     )]
     SecretNeeded,
     /// The other node runs without a secret, and this node has one.
-    #[error("it runs with --insecure and this node has a secret: start both with the secret, or both with --insecure")]
+    #[error(
+        "it runs with --insecure and this node has a secret: start both with the secret, or both with --insecure, which \
+         is `MeshOptions::insecure` for an embedded node"
+    )]
     TheyAreInsecure,
     /// The peer's messages are not those of the handshake.
     #[error("it does not follow the admission protocol: it may be another program or another release")]

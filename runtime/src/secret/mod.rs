@@ -8,8 +8,10 @@
 //! `mesh::admission` authenticates nodes with the secret. A [`Ticket`] can be used instead, and grants less access.
 
 mod authority;
+pub mod defaults;
 mod environment;
 mod rotation;
+mod strength;
 mod ticket;
 
 use std::env;
@@ -21,6 +23,7 @@ use std::path::{Path, PathBuf};
 pub use self::authority::Authority;
 pub(crate) use self::authority::{Signature, Signer, hmac};
 pub use self::environment::{in_environment, take_from_environment};
+pub use self::strength::WeakSecret;
 pub(crate) use self::ticket::Grant;
 pub use self::ticket::{Ticket, TicketError, TicketId, TicketRole};
 

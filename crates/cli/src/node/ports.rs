@@ -56,7 +56,7 @@ pub(crate) async fn start_node(
         if let Some(port) = ports.next() {
             config.listen = config.listen.iter().map(|addr| with_port(addr, port)).collect();
         }
-        // The command has its own warning.
+        // The command has looked for the secret, so the configuration lacks one only with `--insecure`.
         match Node::start_with(config.clone(), mesh.clone().insecure()).await {
             Err(NodeError::Mesh(MeshError::PortInUse { .. })) if ports.peek().is_some() => {}
             started => return started,

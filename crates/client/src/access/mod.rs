@@ -8,7 +8,7 @@ mod rotation;
 use std::time::{Duration, SystemTime};
 
 use starling_runtime::mesh::{Access, AccessReport, Member, Mesh, MeshError, Multiaddr, Refusal, Role};
-use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, TicketId, TicketRole};
+use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, TicketId, TicketRole, WeakSecret};
 
 use self::confirmation::{CONFIRM_TIMEOUT, ReportFailure, poll_members};
 pub use self::confirmation::{Confirmation, MemberProblem};
@@ -53,6 +53,9 @@ pub enum AccessError {
     /// The new secret cannot be stored, or its file cannot be read.
     #[error("the secret was not rotated: {}", describe_store_error(.0))]
     NewSecret(#[source] SecretError),
+    /// The new secret could be guessed.
+    #[error("nothing was rotated: {0}")]
+    WeakSecret(#[from] WeakSecret),
     /// These members or voters would miss a rotation. [`RotateOptions::force`] proceeds without them.
     #[error(
         "the secret was not rotated, since some nodes would be shut out: {}; bring them back, or rotate with --force and \
@@ -88,7 +91,7 @@ impl AccessControl {
     /// There is no secret, or no node admits this one.
     pub async fn connect(addrs: &[Multiaddr], options: ConnectOptions) -> Result<AccessControl, ClusterError> {
         let name = options.name.as_deref().unwrap_or("access");
-        let JoinedMesh { mesh, addr, .. } = join_mesh(addrs, options.secret()?, name).await?;
+        let JoinedMesh { mesh, addr, .. } = join_mesh(addrs, options.secret(addrs)?, name).await?;
         Ok(AccessControl { mesh, joined_addr: Some(addr) })
     }
 

@@ -55,8 +55,8 @@ impl AccessControl {
     /// can be recovered from it if this call is cancelled or the process is killed.
     ///
     /// # Errors
-    /// This node lacks the secret, a member would be locked out, or the new secret cannot be stored. Members that fail
-    /// after the announcement are not an error, but are listed in the outcome.
+    /// This node lacks the secret, a member would be locked out, or the new secret is weak or cannot be stored. Members that
+    /// fail after the announcement are not an error, but are listed in the outcome.
     pub async fn rotate_secret(&self, options: RotateOptions) -> Result<Rotation, AccessError> {
         let old = self.secret("rotating the secret")?;
         let missing = self.check_members(options.force).await?;
@@ -65,6 +65,7 @@ impl AccessControl {
             None => store_new_secret(old.file()),
         }
         .map_err(AccessError::NewSecret)?;
+        new.check_strength()?;
         self.mesh.rotate_secret(&new)?;
 
         let authority = new.authority();

@@ -11,7 +11,7 @@ use starling_core::ids::{NodeId, TaskId, WorkerId};
 use starling_core::wire::WorkerInfo;
 use starling_remote::{Actors, RemoteAddr, RemoteError};
 use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshError, MeshLimits, Multiaddr, Role, parse_addr};
-use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError};
+use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, defaults};
 use starling_runtime::task::{
     Call, CallParts, ClientError, Delayed, Future, Graph, GraphClient, Input, IntoCall, ResultSource,
 };
@@ -79,11 +79,13 @@ impl ConnectOptions {
         Ok((ticket.addrs().to_vec(), ConnectOptions { secret: Some(ticket.to_secret()), insecure: false, ..self }))
     }
 
-    pub(crate) fn secret(&self) -> Result<Option<ClusterSecret>, SecretError> {
-        match (self.insecure, &self.secret) {
-            (true, _) => Ok(None),
-            (false, Some(secret)) => Ok(Some(secret.clone())),
-            (false, None) => Ok(Some(ClusterSecret::find(self.secret_file.as_deref(), None)?.0)),
+    /// The secret with which to connect to these addresses; `None` for a cluster without one.
+    pub(crate) fn secret(&self, addrs: &[Multiaddr]) -> Result<Option<ClusterSecret>, SecretError> {
+        match (self.insecure, &self.secret, &self.secret_file) {
+            (true, ..) => Ok(None),
+            (false, Some(secret), _) => Ok(Some(secret.clone())),
+            (false, None, Some(path)) => Ok(Some(ClusterSecret::read(path)?)),
+            (false, None, None) => Ok(Some(defaults::for_connecting(addrs)?)),
         }
     }
 }
@@ -168,7 +170,7 @@ impl Cluster {
         if addrs.is_empty() {
             return Err(ClusterError::NoAddress);
         }
-        let secret = options.secret()?;
+        let secret = options.secret(addrs)?;
         let name = options.name.unwrap_or_else(|| format!("client-{}", std::process::id()));
         Cluster::connect_to(addrs, secret, name, None, options.patience.unwrap_or(RECONNECT_TIMEOUT)).await
     }
@@ -605,7 +607,7 @@ impl Cluster {
 /// Sends a node a request that it can answer without a scheduler.
 async fn query_node<T: DeserializeOwned>(addr: &str, options: ConnectOptions, hello: Hello) -> Result<T, ClusterError> {
     let (addrs, options) = options.resolve_address(addr)?;
-    let JoinedMesh { mesh, node, .. } = join_mesh(&addrs, options.secret()?, "status").await?;
+    let JoinedMesh { mesh, node, .. } = join_mesh(&addrs, options.secret(&addrs)?, "status").await?;
     let reply = question::ask(&mesh, node, &hello).await;
     mesh.shutdown().await;
     Ok(reply?)

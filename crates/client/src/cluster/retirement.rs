@@ -99,7 +99,7 @@ impl Cluster {
         options: ConnectOptions,
         nodes: &[MemberStatus],
     ) -> Result<(), ClusterError> {
-        let mesh = join_mesh(addrs, options.secret()?, "retire").await?.mesh;
+        let mesh = join_mesh(addrs, options.secret(addrs)?, "retire").await?.mesh;
         let outcome = Box::pin(retire_members(&mesh, nodes)).await;
         mesh.shutdown().await;
         outcome
