@@ -7,7 +7,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// The mode of a file that only its owner may read and write.
@@ -39,6 +39,14 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = NewFile { path: path.to_owned(), file: options.open(&temp_path)?, temp_path, is_committed: false };
     new.file().write_all(bytes)?;
     new.put_in_place()
+}
+
+/// Creates a directory that only its owner may enter. Its parent must exist.
+///
+/// # Errors
+/// If the directory exists, or cannot be created.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(path)
 }
 
 /// A hidden temporary file in the directory of its destination. It is removed if it is dropped before

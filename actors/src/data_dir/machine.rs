@@ -5,11 +5,13 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Instant;
 
 use starling_runtime::os;
+use starling_runtime::whole_file::PRIVATE_MODE;
 
 use super::{DataError, LOCK_RETRY_INTERVAL, LOCK_TIMEOUT, lock};
 
@@ -91,7 +93,8 @@ pub(super) fn owner(directory: &Path) -> Option<String> {
 /// Writes the machine's name, unless another machine has written its own.
 fn write(directory: &Path, name: &str) -> io::Result<()> {
     let temp_path = directory.join(format!(".{OWNER_FILE}-{:016x}", rand::random::<u64>()));
-    let written = File::create_new(&temp_path).and_then(|mut file| {
+    let created = File::options().write(true).create_new(true).mode(PRIVATE_MODE).open(&temp_path);
+    let written = created.and_then(|mut file| {
         writeln!(file, "{name}")?;
         file.sync_all()
     });

@@ -8,10 +8,12 @@ mod fuzzing;
 pub(crate) mod joining;
 mod machine;
 pub(crate) mod peers;
+mod privacy;
 pub(crate) mod stored;
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -176,6 +178,7 @@ pub(crate) fn claim_at(directory: &Path) -> Result<ClaimedDirectory, DataError> 
 }
 
 fn open_claimed(directory: &Path, lock: File) -> Result<ClaimedDirectory, DataError> {
+    privacy::restrict_own_files(directory);
     // A voter that has forgotten its votes and its log must not take part under its old id.
     if !cluster::has_state(directory) && !peers::read(directory).is_empty() {
         tracing::warn!(directory = %directory.display(), "the quorum's files are gone, so this node starts as a new one");
@@ -193,7 +196,9 @@ pub(crate) fn lock(directory: &Path) -> Result<File, DataError> {
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.create(directory).map_err(io_error)?;
-    let lock = OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(io_error)?;
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(whole_file::PRIVATE_MODE);
+    let lock = options.open(&path).map_err(io_error)?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(DataError::InUse(directory.to_owned())),

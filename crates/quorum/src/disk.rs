@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Seek, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -59,12 +60,12 @@ impl DirectoryDisk {
     /// another process has locked it.
     pub fn open(path: &Path) -> io::Result<DirectoryDisk> {
         if !path.try_exists()? {
-            std::fs::create_dir_all(path)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(path)?;
             // The directory and its parent may both be new. One that cannot be opened is not.
             let mut ancestors = path.ancestors().skip(1).take(2).filter_map(|ancestor| File::open(ancestor).ok());
             ancestors.try_for_each(|ancestor| ancestor.sync_all())?;
         }
-        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join("lock"))?;
+        let lock = create_private().truncate(false).write(true).open(path.join("lock"))?;
         match lock.try_lock() {
             Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, lock }),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -80,7 +81,7 @@ impl DirectoryDisk {
         if self.append_file.as_ref().is_none_or(|(open, _)| open != name) {
             let path = self.path.join(name);
             let is_new = !path.try_exists()?;
-            let file = OpenOptions::new().create(true).append(true).open(path)?;
+            let file = create_private().append(true).open(path)?;
             if is_new {
                 self.sync_directory()?;
             }
@@ -89,6 +90,13 @@ impl DirectoryDisk {
         let open = self.append_file.as_mut().map(|(_, file)| file);
         open.ok_or_else(|| io::Error::other("the file was closed"))
     }
+}
+
+/// The options that create a missing file, which only its owner may read.
+fn create_private() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.create(true).mode(0o600);
+    options
 }
 
 /// As [`DirectoryDisk::open`], with an error that names the directory and the remedy.
@@ -114,7 +122,7 @@ impl Disk for DirectoryDisk {
         // The runtime's `whole_file` does the same, but this crate does not depend on the runtime, and `core`, on which
         // both depend, touches no files.
         let temp_path = self.path.join(format!("{name}.new"));
-        let written = File::create(&temp_path).and_then(|mut file| {
+        let written = create_private().write(true).truncate(true).open(&temp_path).and_then(|mut file| {
             file.write_all(content)?;
             file.sync_all()
         });
@@ -128,7 +136,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn overwrite(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
-        OpenOptions::new().create(true).truncate(false).write(true).open(self.path.join(name))?.write_all(content)
+        create_private().truncate(false).write(true).open(self.path.join(name))?.write_all(content)
     }
 
     fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()> {

@@ -3,6 +3,7 @@
 mod checksums;
 
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -107,7 +108,7 @@ impl RedbStorage {
     /// Creates an empty database atomically, since a partial one would be taken for a damaged one.
     fn create_file(&self) -> Result<(), redb::Error> {
         let partial = self.path.with_extension("new");
-        std::fs::File::create(&partial)?;
+        std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
         Database::create(&partial)?.close()?;
         std::fs::rename(&partial, &self.path)?;
         Ok(self.path.parent().map_or(Ok(()), |directory| std::fs::File::open(directory)?.sync_all())?)
