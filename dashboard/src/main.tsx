@@ -190,7 +190,7 @@ function openLink(): boolean {
   const token = /^#token=(.+)$/.exec(location.hash)?.[1];
   if (!token) return false;
   history.replaceState(null, "", location.pathname);
-  // The page may open in spite of a wrong token: on the node's own machine, or with the cookie of an earlier visit.
+  // The page may open in spite of a wrong token: in a cluster without a secret, or with the cookie of an earlier visit.
   signIn(token).catch(reportSignInError).then(start);
   return true;
 }

@@ -13,7 +13,7 @@ use crate::{Hello, member_may_lead, question};
 pub struct DashboardAddress {
     /// The address.
     pub addr: SocketAddr,
-    /// The token that requests from other machines need; `None` in a cluster without a secret.
+    /// The token that requests need; `None` in a cluster without a secret.
     pub token: Option<String>,
 }
 

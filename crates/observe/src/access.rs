@@ -1,5 +1,5 @@
-//! Dashboard authentication. Local requests are allowed, and remote requests need a token. A private dashboard always
-//! needs the token.
+//! Dashboard authentication. In a cluster with a secret, every request needs a token. That includes requests from this
+//! machine, which may come from another user, or through a proxy.
 //!
 //! A cluster without a secret allows all requests except cross-site ones. To prevent DNS rebinding, the `Host` header
 //! must then be an IP address or one of this machine's names.
@@ -114,18 +114,16 @@ pub(crate) struct Access {
     cookie: String,
     /// The names of this machine in lower case.
     names: Vec<String>,
-    /// True if local requests need the token too.
-    is_private: bool,
     rejection_permits: Semaphore,
 }
 
 impl Access {
-    pub(crate) fn new(tokens: Option<TokenSource>, port: u16, names: Vec<String>, is_private: bool) -> Access {
+    pub(crate) fn new(tokens: Option<TokenSource>, port: u16, names: Vec<String>) -> Access {
         let cookie = format!("starling-{port}");
-        Access { tokens, cookie, names, is_private, rejection_permits: Semaphore::new(CONCURRENT_REJECTIONS_MAX) }
+        Access { tokens, cookie, names, rejection_permits: Semaphore::new(CONCURRENT_REJECTIONS_MAX) }
     }
 
-    pub(crate) fn authorize(&self, peer: IpAddr, headers: &HeaderMap) -> AccessDecision {
+    pub(crate) fn authorize(&self, headers: &HeaderMap) -> AccessDecision {
         if header_text(headers, "sec-fetch-site") == Some("cross-site") {
             return AccessDecision::CrossSite;
         }
@@ -138,7 +136,6 @@ impl Access {
         };
         match self.request_token(headers) {
             Some(token) if tokens.accept(token) => AccessDecision::Allowed,
-            _ if !self.is_private && is_local(peer, headers) => AccessDecision::Allowed,
             Some(_) => AccessDecision::WrongToken,
             None => AccessDecision::NoToken,
         }
@@ -157,8 +154,7 @@ impl Access {
         bearer.map(str::trim).or_else(|| cookie_values.next())
     }
 
-    /// The session cookie for a browser. `None` for a request without the token: local requests are allowed without it,
-    /// but must not learn it.
+    /// The session cookie for a browser. `None` for a request without the token, and in a cluster without a secret.
     pub(crate) fn cookie(&self, headers: &HeaderMap) -> Option<String> {
         let tokens = self.tokens.as_ref()?;
         let token = self.request_token(headers).filter(|request_token| tokens.accept(request_token))?;
@@ -195,12 +191,6 @@ fn is_loopback_name(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost") || is_address()
 }
 
-/// True for a direct request from this machine. Proxied requests and DNS rebinding also come from a local address, but
-/// on behalf of someone else.
-fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
-    peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_loopback_name(&host_of(headers))
-}
-
 /// True if the request has proxy headers.
 fn is_forwarded(headers: &HeaderMap) -> bool {
     let is_proxy_header =
@@ -215,19 +205,16 @@ mod tests {
 
     use super::*;
 
-    const LOCAL_IP: &str = "127.0.0.1";
-    const REMOTE_IP: &str = "10.12.0.11";
-
     fn secret() -> ClusterSecret {
         ClusterSecret::from_text("a secret of more than thirty-two characters", SecretSource::Environment).unwrap()
     }
 
-    fn authorize(peer: &str, headers: &[(&'static str, &str)]) -> AccessDecision {
-        access(Some(&secret())).authorize(peer.parse().unwrap(), &header_map(headers))
+    fn authorize(headers: &[(&'static str, &str)]) -> AccessDecision {
+        access(Some(&secret())).authorize(&header_map(headers))
     }
 
     fn access(secret: Option<&ClusterSecret>) -> Access {
-        Access::new(secret.cloned().map(TokenSource::Fixed), 8787, vec!["alpha".to_owned()], false)
+        Access::new(secret.cloned().map(TokenSource::Fixed), 8787, vec!["alpha".to_owned()])
     }
 
     fn header_map(headers: &[(&'static str, &str)]) -> HeaderMap {
@@ -238,24 +225,21 @@ mod tests {
 
     /// The decision on a request for this host, in a cluster without a secret.
     fn authorize_insecure(host: &str) -> AccessDecision {
-        access(None).authorize(REMOTE_IP.parse().unwrap(), &header_map(&[("host", host)]))
+        access(None).authorize(&header_map(&[("host", host)]))
     }
 
     #[test]
-    fn local_requests_are_allowed() {
-        assert_eq!(authorize(LOCAL_IP, &[("host", "localhost:8787")]), AccessDecision::Allowed);
-    }
-
-    #[test]
-    fn remote_requests_need_a_token() {
-        assert_eq!(authorize(REMOTE_IP, &[("host", "10.12.0.10:8787")]), AccessDecision::NoToken);
+    fn requests_for_every_host_need_a_token() {
+        for host in ["localhost:8787", "127.0.0.1:8787", "[::1]:8787", "alpha", "10.12.0.10:8787", "other.example"] {
+            assert_eq!(authorize(&[("host", host)]), AccessDecision::NoToken, "{host}");
+        }
     }
 
     #[test]
     fn a_token_in_a_header_is_accepted() {
         let token = format!("Bearer {}", Token::of(&secret()));
         assert_eq!(
-            authorize(REMOTE_IP, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            authorize(&[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
             AccessDecision::Allowed
         );
     }
@@ -267,7 +251,7 @@ mod tests {
         let cookie = access(Some(&secret())).cookie(&headers).unwrap();
         let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
         assert_eq!(
-            authorize(REMOTE_IP, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
+            authorize(&[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
             AccessDecision::Allowed
         );
     }
@@ -280,42 +264,32 @@ mod tests {
     #[test]
     fn a_wrong_token_is_noticed() {
         let headers = [("host", "10.12.0.10:8787"), ("authorization", "Bearer 0123")];
-        assert_eq!(authorize(REMOTE_IP, &headers), AccessDecision::WrongToken);
+        assert_eq!(authorize(&headers), AccessDecision::WrongToken);
     }
 
     #[test]
     fn the_secret_is_not_accepted_as_a_token() {
         let token = format!("Bearer {}", secret().to_text());
         assert_eq!(
-            authorize(REMOTE_IP, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            authorize(&[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
             AccessDecision::WrongToken
         );
     }
 
     #[test]
-    fn a_rebound_host_name_needs_a_token() {
-        assert_eq!(authorize(LOCAL_IP, &[("host", "other.example:8787")]), AccessDecision::NoToken);
-    }
-
-    #[test]
-    fn a_proxy_on_this_machine_does_not_admit_others() {
-        assert_eq!(
-            authorize(LOCAL_IP, &[("host", "localhost"), ("x-forwarded-for", REMOTE_IP)]),
-            AccessDecision::NoToken
-        );
+    fn behind_a_proxy_the_cookie_stays_under_the_proxys_path() {
+        let bearer = format!("Bearer {}", Token::of(&secret()));
+        let cookie = |headers: &[(&'static str, &str)]| access(Some(&secret())).cookie(&header_map(headers)).unwrap();
+        assert!(cookie(&[("authorization", &bearer)]).contains("; Path=/;"));
+        for name in ["forwarded", "via", "x-real-ip", "x-forwarded-prefix"] {
+            assert!(!cookie(&[("authorization", &bearer), (name, "proxy")]).contains("Path"), "{name}");
+        }
     }
 
     #[test]
     fn cross_site_requests_are_rejected() {
-        assert_eq!(
-            authorize(LOCAL_IP, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]),
-            AccessDecision::CrossSite
-        );
-    }
-
-    #[test]
-    fn any_proxy_header_requires_the_token() {
-        assert_eq!(authorize(LOCAL_IP, &[("host", "localhost"), ("via", "1.1 gate")]), AccessDecision::NoToken);
+        let headers = [("host", "localhost:8787"), ("sec-fetch-site", "cross-site")];
+        assert_eq!(authorize(&headers), AccessDecision::CrossSite);
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! A fuzz target for the request headers that authentication reads.
 
-use std::net::IpAddr;
-
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use starling_runtime::secret::{ClusterSecret, SecretSource};
 use starling_testing::fuzzing::decoder;
@@ -36,13 +34,9 @@ fn request_headers(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let headers: HeaderMap = text.lines().filter_map(parse_header).take(HEADERS_MAX).collect();
     let has_token = text.contains(&Token::of(&secret()).to_string());
-    let (local_ip, remote_ip) = (IpAddr::from([127_u8, 0, 0, 1]), IpAddr::from([192_u8, 0, 2, 1]));
-    for (peer, is_private) in [(local_ip, true), (remote_ip, false)] {
-        let access = Access::new(Some(TokenSource::Fixed(secret())), 8787, Vec::new(), is_private);
-        let is_allowed =
-            access.authorize(peer, &headers) == AccessDecision::Allowed || access.cookie(&headers).is_some();
-        assert!(has_token || !is_allowed, "a request without the token is admitted");
-    }
-    let without_secret = Access::new(None, 8787, vec!["alpha".to_owned()], false);
-    assert_eq!(without_secret.authorize(local_ip, &headers), without_secret.authorize(remote_ip, &headers));
+    let access = Access::new(Some(TokenSource::Fixed(secret())), 8787, Vec::new());
+    let is_allowed = access.authorize(&headers) == AccessDecision::Allowed || access.cookie(&headers).is_some();
+    assert!(has_token || !is_allowed, "a request without the token is admitted");
+    let without_secret = Access::new(None, 8787, vec!["alpha".to_owned()]);
+    assert!(!matches!(without_secret.authorize(&headers), AccessDecision::NoToken | AccessDecision::WrongToken));
 }

@@ -267,7 +267,7 @@ async fn dashboard() -> Dashboard {
 }
 
 async fn start_dashboard(cluster: FakeCluster) -> Dashboard {
-    Dashboard::of_source(Box::new(cluster), SocketAddr::from(([127, 0, 0, 1], 0)), None, false).await.unwrap()
+    Dashboard::of_source(Box::new(cluster), SocketAddr::from(([127, 0, 0, 1], 0)), None).await.unwrap()
 }
 
 async fn request(addr: SocketAddr, path: &str) -> TcpStream {
@@ -444,14 +444,14 @@ async fn tasks_are_recorded_from_the_first_poll_while_there_is_a_leader() {
 }
 
 #[tokio::test]
-async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
+async fn on_localhost_only_the_token_is_admitted_and_a_wrong_one_waits() {
     let secret = ClusterSecret::generate();
     let (cluster, listen) = (FakeCluster { has_leader: true }, SocketAddr::from(([127, 0, 0, 1], 0)));
     let dashboard =
-        Dashboard::of_source(Box::new(cluster), listen, Some(TokenSource::Fixed(secret.clone())), false).await.unwrap();
+        Dashboard::of_source(Box::new(cluster), listen, Some(TokenSource::Fixed(secret.clone())).await.unwrap();
     let status_with = async |header: String| {
         let mut stream = TcpStream::connect(dashboard.addr()).await.unwrap();
-        let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nVia: 1.1 proxy\r\nConnection: close\r\n";
+        let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
         stream.write_all(format!("{head}{header}\r\n").as_bytes()).await.unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
@@ -460,6 +460,12 @@ async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
     let bearer = |secret: &ClusterSecret| format!("Authorization: Bearer {}\r\n", Token::of(secret));
     assert_eq!(status_with(String::new()).await, "401");
     assert_eq!(status_with(bearer(&secret)).await, "200");
+    for path in ["/api/v1/overview", "/api/v1/stream", "/api/v1/logs", "/api/v1/entities", "/api/v1/profile"] {
+        assert_eq!(get(&dashboard, path).await.0, 401, "{path}");
+    }
+    for path in ["/", "/health", "/ready", "/safe-to-stop"] {
+        assert_eq!(get(&dashboard, path).await.0, 200, "{path}");
+    }
     let requested_at = Instant::now();
     assert_eq!(status_with(bearer(&ClusterSecret::generate())).await, "401");
     assert!(requested_at.elapsed() >= Duration::from_secs(1));
@@ -489,7 +495,7 @@ async fn a_profile_of_an_unknown_node_is_refused() {
 async fn a_port_in_use_is_skipped() {
     let first = dashboard().await;
     let second =
-        Dashboard::of_source(Box::new(FakeCluster { has_leader: true }), first.addr(), None, false).await.unwrap();
+        Dashboard::of_source(Box::new(FakeCluster { has_leader: true }), first.addr(), None).await.unwrap();
     assert!(second.addr().port() > first.addr().port());
 }
 

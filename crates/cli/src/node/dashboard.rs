@@ -6,13 +6,14 @@ use clap::Args;
 use starling_actors::{Node, NodeConfig, NodeStatus};
 use starling_link::printed_address::url_host;
 use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT};
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::{Multiaddr, Protocol};
-use starling_runtime::secret::ClusterSecret;
 
 use crate::cluster::status::StatusView;
 use crate::config::file::ConfigFile;
 use crate::error::CliError;
 use crate::error::config::ConfigError;
+use crate::output::log::is_read_on_terminal;
 use crate::output::print::eprint_line;
 
 /// The options of a node's dashboard.
@@ -53,7 +54,6 @@ fn parse_address(text: &str) -> Result<PartialAddress, String> {
 pub(crate) struct DashboardPlan {
     /// `None` for no dashboard.
     listen: Option<SocketAddr>,
-    secret: Option<ClusterSecret>,
 }
 
 impl DashboardOptions {
@@ -74,16 +74,16 @@ impl DashboardOptions {
         let ip = requested.and_then(|requested| requested.ip).or(node_ip);
         let ip = ip.or(requested.map(|_| IpAddr::V4(Ipv4Addr::LOCALHOST))).filter(|_| !is_disabled);
         let port = requested.map_or(PORT_DEFAULT, |requested| requested.port);
-        Ok(DashboardPlan { listen: ip.map(|ip| SocketAddr::new(ip, port)), secret: node.secret.clone() })
+        Ok(DashboardPlan { listen: ip.map(|ip| SocketAddr::new(ip, port)) })
     }
 }
 
 impl DashboardPlan {
-    /// Starts a dashboard that always requires the token, without printing its address. If all ports near the requested
-    /// one are in use, any free port is used.
-    pub(crate) async fn start_private(self, node: &Node) -> Option<Dashboard> {
+    /// Starts the dashboard without printing its address. If all ports near the requested one are in use, any free port
+    /// is used.
+    pub(crate) async fn start_quietly(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen?;
-        let start_at = |listen| Dashboard::start_private(node.handle(), self.config(listen));
+        let start_at = |listen| Dashboard::start(node.handle(), dashboard_config(listen));
         let started = match start_at(listen).await {
             Err(_) => start_at(SocketAddr::new(listen.ip(), 0)).await,
             started => started,
@@ -91,20 +91,13 @@ impl DashboardPlan {
         started.inspect_err(|error| eprint_line(format_args!("warning: {error}"))).ok()
     }
 
-    fn config(&self, listen: SocketAddr) -> DashboardConfig {
-        let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
-        DashboardConfig { listen, secret: self.secret.clone(), losses }
-    }
-
     /// Starts the dashboard of a node that may lead, and prints its address. If it cannot be started, the node runs
     /// without it.
     pub(crate) async fn start(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen.filter(|_| node.role().may_lead())?;
-        match Dashboard::start(node.handle(), self.config(listen)).await {
+        match Dashboard::start(node.handle(), dashboard_config(listen)).await {
             Ok(dashboard) => {
-                let addr = dashboard.addr();
-                let host = if addr.ip().is_unspecified() { "localhost".to_owned() } else { url_host(addr.ip()) };
-                eprint_line(format_args!("the dashboard is at http://{host}:{}", addr.port()));
+                print_address(&dashboard);
                 Some(dashboard)
             }
             Err(error) => {
@@ -112,6 +105,26 @@ impl DashboardPlan {
                 None
             }
         }
+    }
+}
+
+fn dashboard_config(listen: SocketAddr) -> DashboardConfig {
+    let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
+    DashboardConfig { listen, secret: None, losses }
+}
+
+/// Prints the dashboard's link. Only a terminal gets the token, since logs are often read by others.
+fn print_address(dashboard: &Dashboard) {
+    let addr = dashboard.addr();
+    let host = if addr.ip().is_unspecified() { "localhost".to_owned() } else { url_host(addr.ip()) };
+    let line = format!("the dashboard is at http://{host}:{}", addr.port());
+    match dashboard.token() {
+        Some(token) if is_read_on_terminal() => eprint_line(format_args!("{line}/#token={token}")),
+        Some(_) => {
+            eprint_line(format_args!("{line}"));
+            eprint_line(format_args!("`{} dashboard` prints a link with its token", command_name()));
+        }
+        None => eprint_line(format_args!("{line}")),
     }
 }
 

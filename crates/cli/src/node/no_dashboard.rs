@@ -26,7 +26,7 @@ impl DashboardOptions {
 }
 
 impl DashboardPlan {
-    pub(crate) async fn start_private(self, _: &Node) -> Option<Infallible> {
+    pub(crate) async fn start_quietly(self, _: &Node) -> Option<Infallible> {
         None
     }
 

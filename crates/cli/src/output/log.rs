@@ -156,6 +156,12 @@ fn is_json() -> bool {
     *FORMAT.get_or_init(|| LogFormat::parse_env(std::env::var(FORMAT_ENV).ok().as_deref())) == LogFormat::Json
 }
 
+/// True if the command's messages go to a person at a terminal, and not into a log.
+#[cfg(feature = "dashboard")]
+pub(crate) fn is_read_on_terminal() -> bool {
+    std::io::stderr().is_terminal() && !is_json()
+}
+
 /// Prints a user-facing message, as text or as a JSON log event.
 pub(crate) fn print_message(text: std::fmt::Arguments<'_>) {
     let message = text.to_string();

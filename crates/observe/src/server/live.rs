@@ -1,11 +1,10 @@
 //! The live stream: the state of the cluster, then its changes, as server-sent events.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{ConnectInfo, State};
+use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -16,7 +15,6 @@ use tokio::sync::watch;
 
 use super::ServerState;
 use crate::access::AccessDecision;
-use crate::listener::PeerAddr;
 use crate::watcher::Message;
 
 /// The time without a message after which a keep-alive is sent, so that no proxy closes the connection.
@@ -25,21 +23,17 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// One subscriber to the live stream.
 struct LiveSubscriber {
     server: Arc<ServerState>,
-    /// The request, which is authorized again for each message, since its token may expire.
-    request: (IpAddr, HeaderMap),
+    /// The headers of the request, which is authorized again for each message, since its token may expire.
+    headers: HeaderMap,
     /// `None` before the first message, and after the viewer has lagged.
     messages: Option<Receiver<Message>>,
     closed: watch::Receiver<()>,
 }
 
 /// Serves the live stream. A viewer that lags receives the full state again instead of the missed messages.
-pub(super) async fn stream(
-    State(server): State<Arc<ServerState>>,
-    ConnectInfo(PeerAddr(peer)): ConnectInfo<PeerAddr>,
-    headers: HeaderMap,
-) -> impl IntoResponse {
+pub(super) async fn stream(State(server): State<Arc<ServerState>>, headers: HeaderMap) -> impl IntoResponse {
     let closed = server.closed.clone();
-    let viewer = LiveSubscriber { server, request: (peer.ip(), headers), messages: None, closed };
+    let viewer = LiveSubscriber { server, headers, messages: None, closed };
     let events = stream::unfold(viewer, |mut viewer| async move {
         let message = viewer.next().await.filter(|_| viewer.is_allowed())?;
         Some((Ok::<_, Infallible>(Event::default().event(message.event).data(message.json)), viewer))
@@ -50,8 +44,7 @@ pub(super) async fn stream(
 
 impl LiveSubscriber {
     fn is_allowed(&self) -> bool {
-        let (peer, headers) = &self.request;
-        self.server.access.authorize(*peer, headers) == AccessDecision::Allowed
+        self.server.access.authorize(&self.headers) == AccessDecision::Allowed
     }
 
     /// The next message; `None` once the dashboard is closed.

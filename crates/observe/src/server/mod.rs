@@ -47,8 +47,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct DashboardConfig {
     /// The address to listen on. If its port is in use, the next free one is taken.
     pub listen: SocketAddr,
-    /// The cluster's secret, from which the token is derived. If the node has a secret, the token follows its
-    /// rotations. `None` in a cluster without a secret, which needs no authentication.
+    /// A secret from which to derive the token if the node has none; without either, no token is needed. The token of a
+    /// node that has a secret always comes from that, and follows its rotations.
     pub secret: Option<ClusterSecret>,
     /// Describes the failures that a cluster with this status would not survive, in sentences.
     pub losses: FaultToleranceFn,
@@ -70,6 +70,7 @@ pub enum DashboardError {
 /// A running dashboard. Dropping it shuts it down.
 pub struct Dashboard {
     addr: SocketAddr,
+    tokens: Option<TokenSource>,
     /// Dropping this sender stops all of the dashboard's tasks.
     _shutdown_tx: watch::Sender<()>,
 }
@@ -88,24 +89,12 @@ impl Dashboard {
     /// # Errors
     /// The address cannot be used.
     pub async fn start(node: NodeHandle, config: DashboardConfig) -> Result<Dashboard, DashboardError> {
-        Dashboard::of_node(node, config, false).await
-    }
-
-    /// Like [`Dashboard::start`], for a single-user cluster: local requests need the token too.
-    ///
-    /// # Errors
-    /// The address cannot be used.
-    pub async fn start_private(node: NodeHandle, config: DashboardConfig) -> Result<Dashboard, DashboardError> {
-        Dashboard::of_node(node, config, true).await
-    }
-
-    async fn of_node(node: NodeHandle, config: DashboardConfig, is_private: bool) -> Result<Dashboard, DashboardError> {
         let source = ClusterSource { handle: ClusterHandle::Node(node.clone()), losses: config.losses };
-        let tokens = config.secret.map(|secret| match node.mesh().secret() {
-            Some(_) => TokenSource::Rotating(node.mesh().clone()),
-            None => TokenSource::Fixed(secret),
-        });
-        let dashboard = Dashboard::of_source(Box::new(source), config.listen, tokens.clone(), is_private).await?;
+        let tokens = match node.mesh().secret() {
+            Some(_) => Some(TokenSource::Rotating(node.mesh().clone())),
+            None => config.secret.map(TokenSource::Fixed),
+        };
+        let dashboard = Dashboard::of_source(Box::new(source), config.listen, tokens.clone()).await?;
         let token_for = Box::new(move |ticket| tokens.as_ref()?.token_text(ticket));
         node.announce_dashboard(ServedDashboard { addr: dashboard.addr, token_for });
         Ok(dashboard)
@@ -115,7 +104,6 @@ impl Dashboard {
         source: Box<dyn DashboardSource>,
         listen: SocketAddr,
         tokens: Option<TokenSource>,
-        is_private: bool,
     ) -> Result<Dashboard, DashboardError> {
         let listen_error = |source| DashboardError::Listen { addr: listen, source };
         let listener = bind(listen).await.map_err(listen_error)?;
@@ -123,7 +111,7 @@ impl Dashboard {
         let (shutdown_tx, mut closed) = watch::channel(());
         let watcher = Arc::new(Watcher::new(source));
         tokio::spawn(Arc::clone(&watcher).run(closed.clone()));
-        let access = Access::new(tokens, addr.port(), local_host_names(), is_private);
+        let access = Access::new(tokens.clone(), addr.port(), local_host_names());
         let server = Arc::new(ServerState {
             watcher,
             access,
@@ -140,12 +128,17 @@ impl Dashboard {
                 tracing::warn!(%error, "the dashboard server has failed");
             }
         });
-        Ok(Dashboard { addr, _shutdown_tx: shutdown_tx })
+        Ok(Dashboard { addr, tokens, _shutdown_tx: shutdown_tx })
     }
 
     /// The address on which the dashboard listens.
     pub fn addr(&self) -> SocketAddr {
         self.addr
+    }
+
+    /// The token that requests need; `None` in a cluster without a secret. Keep it out of logs.
+    pub fn token(&self) -> Option<String> {
+        self.tokens.as_ref()?.token_text(None)
     }
 }
 
@@ -226,7 +219,7 @@ async fn authenticate(
     request: Request,
     next: Next,
 ) -> Response {
-    let text = match server.access.authorize(peer.ip(), request.headers()) {
+    let text = match server.access.authorize(request.headers()) {
         AccessDecision::Allowed => return next.run(request).await,
         AccessDecision::CrossSite => return error_response(StatusCode::FORBIDDEN, "cross-site requests are refused"),
         AccessDecision::UnknownHost => return error_response(StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE),

@@ -59,7 +59,7 @@ impl HostedCluster {
         let config = settings.node_config(config);
         let dashboard = dashboard.plan(&ConfigFile::default(), &config)?;
         let scheduler = Node::start_with(config, settings.mesh_options()).await?;
-        let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_private(&scheduler).await);
+        let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_quietly(&scheduler).await);
         let addrs = scheduler.listen_addrs();
         let published_secret = PublishedSecret::publish(&secret, &addrs)
             .inspect_err(|error| tracing::error!(%error, "other programs will not find this cluster's secret"));
