@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use serde_json::json;
 use starling_actors::coordination::{CoordinationError, Passed, Refused};
-use starling_actors::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
+use starling_actors::{Cluster, ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole};
 use starling_runtime::executor::block_on;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
 
@@ -77,7 +77,7 @@ async fn node(role: NodeRole, name: &str, join: &[Multiaddr]) -> Node {
         nthreads: 1,
         ..NodeConfig::new(role)
     };
-    with_timeout(Node::start(config)).await.unwrap()
+    with_timeout(Node::start_with(config, MeshOptions::default().insecure())).await.unwrap()
 }
 
 async fn connect(addrs: &[Multiaddr]) -> Cluster {

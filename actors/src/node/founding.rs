@@ -79,8 +79,9 @@ pub(super) async fn bootstrap_together(
         if missing.is_empty() && must_act && are_all_new(&mesh, founders).await {
             if is_valid {
                 if let Err(weakness) = node_secret::check_for_bootstrap(mesh.secret().as_ref()) {
+                    tracing::error!(%weakness, "no cluster was founded");
                     stop.send_replace(Some(Stopped::WeakSecret(weakness)));
-                    return mesh.close();
+                    return;
                 }
                 return quorum
                     .bootstrap()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use starling::mesh::parse_addr;
 use starling::prelude::task;
-use starling::{Bag, Cluster, ClusterError, ConnectOptions, Node, NodeConfig, NodeRole};
+use starling::{Bag, Cluster, ClusterError, ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole};
 use starling_testing::reserve_port;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -47,7 +47,7 @@ impl Drop for OldNode {
 
 async fn start_new(role: NodeRole, port: u16, join: u16) -> Node {
     let addr = |port: u16| vec![parse_addr(&format!("/ip4/127.0.0.1/tcp/{port}")).unwrap()];
-    Node::start(NodeConfig { listen: addr(port), join: addr(join), nthreads: 2, ..NodeConfig::new(role) })
+    Node::start_with(NodeConfig { listen: addr(port), join: addr(join), nthreads: 2, ..NodeConfig::new(role) }, MeshOptions::default().insecure())
         .await
         .unwrap()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling::inspect::{ObstacleKind, TaskId, Why};
 use starling::{
-    ClientError, Cluster, ConnectOptions, FailureCause, Future, LocalOptions, Node, NodeConfig, NodeRole, Stopped, mesh,
+    ClientError, Cluster, ConnectOptions, FailureCause, Future, LocalOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped, mesh,
 };
 use starling_integration_tests::tasks;
 
@@ -166,9 +166,9 @@ async fn submission_of_many_tasks_follows_backpressure() {
 async fn start_insecure_nodes() -> (Node, Node) {
     let loopback = vec![mesh::parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
     let config = |role| NodeConfig { listen: loopback.clone(), nthreads: 1, ..NodeConfig::new(role) };
-    let scheduler = Node::start(config(NodeRole::Scheduler)).await.unwrap();
+    let scheduler = Node::start_with(config(NodeRole::Scheduler), MeshOptions::default().insecure()).await.unwrap();
     let join = scheduler.listen_addrs();
-    let worker = Node::start(NodeConfig { join, ..config(NodeRole::Worker) }).await.unwrap();
+    let worker = Node::start_with(NodeConfig { join, ..config(NodeRole::Worker) }, MeshOptions::default().insecure()).await.unwrap();
     (scheduler, worker)
 }
 

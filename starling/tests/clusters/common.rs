@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling::mesh::{Multiaddr, parse_addr};
-use starling::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
+use starling::{Cluster, ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole};
 use tokio::time::timeout;
 
 /// The longest time that a test waits for anything.
@@ -34,7 +34,7 @@ pub(crate) async fn node(role: NodeRole, name: &str, join: &[Multiaddr]) -> Node
         nthreads: 2,
         ..NodeConfig::new(role)
     };
-    with_timeout(Node::start(config)).await.unwrap()
+    with_timeout(Node::start_with(config, MeshOptions::default().insecure())).await.unwrap()
 }
 
 pub(crate) async fn connect(node: &Node) -> Cluster {

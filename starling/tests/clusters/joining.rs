@@ -12,7 +12,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 async fn start_worker(join: &[Multiaddr], secret: Option<ClusterSecret>, timeout: Duration) -> Result<Node, NodeError> {
     let config = NodeConfig { join: join.to_vec(), secret, nthreads: 1, ..NodeConfig::new(NodeRole::Worker) };
-    with_timeout(Node::start_with(config, MeshOptions::default().death_timeout(timeout))).await
+    with_timeout(Node::start_with(config, MeshOptions::default().insecure().death_timeout(timeout))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,7 +24,7 @@ async fn a_worker_retries_until_the_scheduler_answers_or_the_death_timeout_expir
             drop(with_timeout(listener.accept()).await);
         }
         drop(listener);
-        Node::start(NodeConfig { listen: addrs.clone(), ..NodeConfig::new(NodeRole::Scheduler) }).await.unwrap()
+        Node::start_with(NodeConfig { listen: addrs.clone(), ..NodeConfig::new(NodeRole::Scheduler) }, MeshOptions::default().insecure()).await.unwrap()
     };
     let (worker, scheduler) = tokio::join!(start_worker(&addrs, None, HOUR), late_scheduler);
     worker.unwrap().shutdown().await;

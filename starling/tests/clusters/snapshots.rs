@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message};
 use starling::mesh::{Multiaddr, parse_addr};
 use starling::{
-    ActorEnv, ActorState, ActorsError, BoxError, DataDir, Node, NodeConfig, NodeRole, Placement, RemoteActor,
+    ActorEnv, ActorState, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor,
     RemoteError, RemoteMessage, Restart, Snapshot,
 };
 use starling_remote::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Version};
@@ -123,7 +123,7 @@ impl Machine {
             data_dir: Some(DataDir::At(self.data.path().to_owned())),
             ..NodeConfig::new(self.role)
         };
-        eventually(async || Node::start(config()).await.inspect_err(|error| eprintln!("{error}")).ok()).await
+        eventually(async || Node::start_with(config(), MeshOptions::default().insecure()).await.inspect_err(|error| eprintln!("{error}")).ok()).await
     }
 
     fn files(&self) -> Vec<PathBuf> {

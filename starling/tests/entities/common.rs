@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use starling::mesh::parse_addr;
-use starling::{DataDir, Node, NodeConfig, NodeError, NodeRole};
+use starling::{DataDir, MeshOptions, Node, NodeConfig, NodeError, NodeRole};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +16,7 @@ pub(crate) async fn try_node(role: NodeRole, data: Option<&Path>, join: Option<&
         nthreads: 1,
         ..NodeConfig::new(role)
     };
-    Box::pin(Node::start(config)).await
+    Box::pin(Node::start_with(config, MeshOptions::default().insecure())).await
 }
 
 pub(crate) async fn node(role: NodeRole, data: Option<&Path>, join: Option<&Node>) -> Node {

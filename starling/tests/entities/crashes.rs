@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use starling::entities::EntityError;
 use starling::mesh::parse_addr;
-use starling::{Node, NodeConfig, NodeRole};
+use starling::{MeshOptions, Node, NodeConfig, NodeRole};
 
 use crate::common::{eventually, node};
 use crate::program::{Account, Command};
@@ -35,7 +35,7 @@ fn start_host(leader: &Node) -> Host {
 async fn a_message_that_crashes_its_process_is_set_aside() {
     if let Ok(join) = std::env::var(JOIN) {
         let (listen, join) = (vec![parse_addr("127.0.0.1:0").unwrap()], vec![parse_addr(&join).unwrap()]);
-        let _node = Node::start(NodeConfig { listen, join, ..NodeConfig::new(NodeRole::Service) }).await.unwrap();
+        let _node = Node::start_with(NodeConfig { listen, join, ..NodeConfig::new(NodeRole::Service) }, MeshOptions::default().insecure()).await.unwrap();
         return tokio::time::sleep(Duration::from_secs(300)).await;
     }
     let directory = tempfile::tempdir().unwrap();

@@ -19,7 +19,7 @@ async fn push(node: &Node, number: u64) -> Vec<u64> {
 /// A node that joins nobody.
 async fn first_node(port: u16, data: &Path) -> Node {
     let (listen, data_dir) = (vec![parse_addr(&format!("127.0.0.1:{port}")).unwrap()], Some(DataDir::At(data.into())));
-    Box::pin(Node::start(NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) }))
+    Box::pin(Node::start_with(NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) }, MeshOptions::default().insecure()))
         .await
         .unwrap()
 }
@@ -127,7 +127,7 @@ async fn start_together(ports: &[u16], directories: &[PathBuf]) -> Vec<Node> {
             nthreads: 1,
             ..NodeConfig::new(NodeRole::Auto)
         };
-        Box::pin(Node::start_with(config, MeshOptions::default().bootstrap_together()))
+        Box::pin(Node::start_with(config, MeshOptions::default().insecure().bootstrap_together()))
     });
     futures::future::try_join_all(starts).await.unwrap()
 }

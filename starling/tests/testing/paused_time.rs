@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use starling::mesh::parse_addr;
-use starling::{DataDir, Node, NodeConfig, NodeRole};
+use starling::{DataDir, MeshOptions, Node, NodeConfig, NodeRole};
 
 use crate::program::{Counter, eventually, read};
 
@@ -11,7 +11,7 @@ use crate::program::{Counter, eventually, read};
 const PAUSED_SLEEP: Duration = Duration::from_secs(300);
 
 async fn sleep_beside(config: NodeConfig) {
-    let node = Node::start(config).await.unwrap();
+    let node = Node::start_with(config, MeshOptions::default().insecure()).await.unwrap();
     node.register("hits", node.start_actor(|_| Counter(7)).unwrap()).await.unwrap();
     let started = Instant::now();
     tokio::time::sleep(PAUSED_SLEEP).await;

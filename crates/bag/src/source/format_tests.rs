@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
+use starling_actors::{Cluster, ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole};
 use starling_runtime::mesh::parse_addr;
 use tempfile::TempDir;
 
@@ -156,12 +156,12 @@ async fn stale_output_is_found_before_the_client_knows_any_worker() {
         let listen = vec![parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
         NodeConfig { listen, nthreads: 1, ..NodeConfig::new(role) }
     };
-    let scheduler = Node::start(node(NodeRole::Scheduler)).await.unwrap();
+    let scheduler = Node::start_with(node(NodeRole::Scheduler), MeshOptions::default().insecure()).await.unwrap();
     let join = scheduler.listen_addrs();
     let options = ConnectOptions { insecure: true, ..ConnectOptions::default() };
     let cluster = Cluster::connect_any(&join, options).await.unwrap();
     let bag = Bag::from_sequence(&cluster, vec!["new".to_owned()], 1).unwrap();
-    let worker = Node::start(NodeConfig { join, ..node(NodeRole::Worker) });
+    let worker = Node::start_with(NodeConfig { join, ..node(NodeRole::Worker) }, MeshOptions::default().insecure());
     let (written, worker) = futures::join!(bag.to_text_files(&out, WriteOptions::default()), worker);
     worker.unwrap();
     let error = written.unwrap_err().to_string();

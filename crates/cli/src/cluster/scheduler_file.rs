@@ -199,7 +199,7 @@ async fn find_responsive(
 
 #[cfg(test)]
 mod tests {
-    use starling_actors::{Node, NodeConfig, NodeRole};
+    use starling_actors::{MeshOptions, Node, NodeConfig, NodeRole};
     use starling_runtime::mesh::parse_addr;
 
     use super::*;
@@ -210,7 +210,7 @@ mod tests {
 
     async fn scheduler() -> Node {
         let config = NodeConfig { listen: vec![addr(0)], ..NodeConfig::new(NodeRole::Scheduler) };
-        Node::start(config).await.unwrap()
+        Node::start_with(config, MeshOptions::default().insecure()).await.unwrap()
     }
 
     /// The address of a server that closes each connection, like an unrelated program on a former scheduler's port.

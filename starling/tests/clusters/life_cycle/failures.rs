@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message};
 use starling::mesh::parse_addr;
 use starling::{
-    ActorEnv, ActorsError, BoxError, DataDir, Node, NodeConfig, NodeRole, Placement, RemoteActor, RemoteAddr,
+    ActorEnv, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor, RemoteAddr,
     RemoteError, RemoteMessage, Restart,
 };
 
@@ -89,7 +89,7 @@ async fn an_actor_stays_given_up_across_a_restart_and_keeps_its_file() {
     let start = async || {
         let listen = vec![parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
         let data_dir = Some(DataDir::At(directory.path().join("data")));
-        with_timeout(Node::start(NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) })).await
+        with_timeout(Node::start_with(NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) }, MeshOptions::default().insecure())).await
     };
     let node = start().await.unwrap();
     give_up(&node, "stored", 70).await;
