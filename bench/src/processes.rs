@@ -272,6 +272,10 @@ impl NodeProcesses {
         Ok(cluster)
     }
 
+    pub(crate) fn secret(&self) -> &ClusterSecret {
+        &self.secret
+    }
+
     pub(crate) fn scheduler_pid(&self) -> u32 {
         self.scheduler.pid()
     }

@@ -20,6 +20,7 @@ export async function startCluster(names, options = []) {
   const home = await mkdtemp(join(tmpdir(), "starling-page-"));
   const processes = [];
   const nodes = [];
+  let token;
 
   const run = (...args) => startProcess(PROGRAM, args);
   const runPython = (...args) => startProcess(PYTHON, args);
@@ -42,10 +43,17 @@ export async function startCluster(names, options = []) {
     return running.out;
   }
 
+  const get = (node, path) => fetch(node.url + path, { headers: { authorization: `Bearer ${token}` } });
+
+  /** Gives the page's browser the cookie of this node's dashboard. */
+  async function signIn(page, node) {
+    await page.request.post(`${node.url}/api/session`, { headers: { authorization: `Bearer ${token}` }, failOnStatusCode: true });
+  }
+
   /** Waits until the cluster survives the loss of its leader, and returns that node. */
   function leaderOnceAllVote() {
     return until("all nodes vote", async () => {
-      const { cluster } = await (await fetch(`${nodes[0].url}/api/v1/overview`)).json();
+      const { cluster } = await (await get(nodes[0], "/api/v1/overview")).json();
       const voters = cluster.nodes.filter(({ votes }) => votes);
       return voters.length === names.length && nodes.find(({ name }) => name === cluster.leader);
     });
@@ -66,9 +74,10 @@ export async function startCluster(names, options = []) {
       nodes.push({ name, child: running.child, addr: await said(/listening on (\S+)\n/), url: await said(/the dashboard is at (\S+)\n/) });
     }
     await answer("status", "--wait", String(names.length));
+    [, token] = /#token=(\w+)/.exec(await answer("dashboard"));
   } catch (error) {
     await stop();
     throw new Error(processes.map(({ log }) => log).join("\n"), { cause: error });
   }
-  return { home, nodes, run, runPython, answer, leaderOnceAllVote, stop };
+  return { home, nodes, run, runPython, answer, get, signIn, leaderOnceAllVote, stop };
 }

@@ -25,11 +25,12 @@ before(async () => {
 after(() => cluster?.stop());
 
 async function overview(node) {
-  return (await fetch(`${node.url}/api/v1/overview`)).json();
+  return (await cluster.get(node, "/api/v1/overview")).json();
 }
 
 async function open(context, node, path = "") {
   const opened = await newPage(context);
+  await cluster.signIn(opened.page, node);
   await opened.page.goto(`${node.url}/#/${path}`);
   await opened.page.locator(".status.live").waitFor();
   return opened;
@@ -57,7 +58,7 @@ test("the figures are those of the API and of the metrics", async (context) => {
   await page.locator(".figures dd", { hasText: "of 6" }).first().waitFor();
   const shown = Number(await page.locator(".figures dd").first().textContent());
   const workers = Object.values((await overview(node)).workers);
-  const metrics = await (await fetch(`${node.url}/metrics`)).text();
+  const metrics = await (await cluster.get(node, "/metrics")).text();
   const threads = [...metrics.matchAll(/^starling_worker_threads\{.*name="(.*)"\} (\d+)$/gm)].map(([, name, count]) => `${name} ${count}`);
   const expected = NAMES.map((name) => `${name} 2`);
   assert.deepEqual([shown, workers.map(({ name, threads }) => `${name} ${threads}`).sort(), threads.sort()], [3, expected, expected]);
@@ -85,9 +86,9 @@ test("a job is watched from its beginning to its end", async (context) => {
   assert.deepEqual(errors, []);
 });
 
-test("through a proxy, the page opens with the link of `node dashboard` only", async (context) => {
+test("on the node's own machine, the page opens with the link of `node dashboard` only", async (context) => {
   const [node] = cluster.nodes;
-  const { page } = await newPage(context, { extraHTTPHeaders: { via: "1.1 proxy" } });
+  const { page } = await newPage(context);
   await page.goto(node.url);
   await page.getByRole("heading", { name: "asks for a token" }).waitFor();
   await page.goto((await cluster.answer("dashboard", "--port", new URL(node.url).port)).trim());

@@ -18,6 +18,7 @@ test("a computation is watched across a failover, and a failed one outlasts its 
   const leader = await cluster.leaderOnceAllVote();
   const node = cluster.nodes.find((node) => node !== leader);
   const { page } = await newPage(context);
+  await cluster.signIn(page, node);
   await page.goto(node.url);
   await page.getByText("All is well").waitFor();
 

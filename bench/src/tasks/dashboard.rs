@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use starling_observe::Token;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -78,7 +79,7 @@ impl PairedRuns {
     }
 
     async fn run_open(&self) -> anyhow::Result<TaskCost> {
-        let mut stream = open_live_stream(self.addr).await?;
+        let mut stream = open_live_stream(self.addr, &Token::of(self.warm_cluster.nodes.secret())).await?;
         let mut discard = tokio::io::sink();
         let cost = tokio::select! {
             cost = self.run() => cost?,
@@ -109,9 +110,10 @@ impl PairedRuns {
 }
 
 /// Opens the live stream, and reads it up to the first change. From then on the scheduler records tasks.
-async fn open_live_stream(addr: SocketAddr) -> anyhow::Result<BufReader<TcpStream>> {
+async fn open_live_stream(addr: SocketAddr, token: &Token) -> anyhow::Result<BufReader<TcpStream>> {
     let mut stream = TcpStream::connect(addr).await.context("the dashboard does not listen")?;
-    stream.write_all(b"GET /api/v1/stream HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+    let request = format!("GET /api/v1/stream HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     while line.trim_end() != "event: update" {

@@ -90,9 +90,9 @@ mod dashboard {
         let token = link.trim().strip_prefix(&format!("http://localhost:{port}/#token=")).unwrap();
         let secret = std::fs::read_to_string(home.path().join(".config/starling/secret")).unwrap();
         assert!(!link.contains(secret.trim()));
-        let through_proxy = |headers: &str| get(&port, "/metrics", &format!("Via: 1.1 proxy\r\n{headers}"));
-        assert!(through_proxy("").starts_with("HTTP/1.1 401"));
-        assert!(through_proxy(&format!("Authorization: Bearer {token}\r\n")).contains("\nstarling_leader 1\n"));
+        let metrics = |headers: &str| get(&port, "/metrics", headers);
+        assert!(metrics("").starts_with("HTTP/1.1 401"));
+        assert!(metrics(&format!("Authorization: Bearer {token}\r\n")).contains("\nstarling_leader 1\n"));
     }
 
     #[test]
@@ -100,10 +100,12 @@ mod dashboard {
         let home = tempfile::tempdir().unwrap();
         let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
         let requested = occupied.local_addr().unwrap();
-        let (running, _) = cluster(home.path(), &["--dashboard-address", &requested.to_string()]);
+        let (running, addr) = cluster(home.path(), &["--dashboard-address", &requested.to_string()]);
         running.wait_for_line("the dashboard's port is in use");
         let port = port_of(&running);
-        let logs = get(&port, "/api/v1/logs", "");
+        let link = run_for_stdout(home.path(), &["dashboard", "--join", &addr]);
+        let (_, token) = link.trim().split_once("#token=").unwrap();
+        let logs = get(&port, "/api/v1/logs", &format!("Authorization: Bearer {token}\r\n"));
         assert!(logs.contains(&format!("listens on another (wanted: {}, port: {port})", requested.port())), "{logs}");
     }
 }

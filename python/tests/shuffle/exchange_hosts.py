@@ -100,6 +100,8 @@ def main(program: str, folder: str, disk_size: str | None = None) -> None:
             client.wait_for_workers(WORKERS, timeout=TIMEOUT_SECONDS)
             figures = {name: measure(nodes, client, name, count) for name, count in [("large", SOURCES), ("small", 3)]}
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            token = str(client.dashboard_link).partition("#token=")[2]
+            opener.addheaders.append(("Authorization", f"Bearer {token}"))
             dashboard = json.load(opener.open(f"http://{DASHBOARD}/api/v1/exchanges", timeout=TIMEOUT_SECONDS))
             rest = {"dashboard": dashboard, "counters": client._session.rpc("exchanges")}
             print(json.dumps(figures | rest | {"workers": len(client.nthreads())}))

@@ -512,8 +512,10 @@ def test_no_secret_is_logged_shown_or_stored(site: Site) -> None:
         site.client.sql(f"COPY (SELECT * FROM generate_series(1, 9)) TO '{url}.parquet'", storage_options=options)
     texts = {"messages": "\n".join([*site.messages, str(caught.value)]).encode()}
     tasks = [f"tasks?state={state}" for state in ("memory", "erred")]
+    headers = {"Authorization": f"Bearer {str(site.client.dashboard_link).partition('#token=')[2]}"}
     for route in ["overview", *tasks, "outputs", "outputs/largest", "logs", "actors", "scaling", "../../metrics"]:
-        with urllib.request.urlopen(urllib.parse.urljoin("http://127.0.0.1:8787/api/v1/", route)) as response:
+        request = urllib.request.Request(urllib.parse.urljoin("http://127.0.0.1:8787/api/v1/", route), headers=headers)
+        with urllib.request.urlopen(request) as response:
             texts[route] = response.read()
     texts |= {str(path.relative_to(site.home)): path.read_bytes() for path in site.home.rglob("*") if path.is_file()}
     assert b"TRACE" in texts["clients.log"]

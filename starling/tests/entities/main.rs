@@ -7,6 +7,7 @@ mod clusters;
 mod common;
 mod crashes;
 mod operations;
+mod privacy;
 mod program;
 mod topics;
 mod traces;

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pty
 import re
+import secrets
 import subprocess
 import sys
 import textwrap
@@ -32,7 +33,7 @@ def test_the_banner_has_a_client_and_a_worker_that_work(lab: Lab) -> None:
 def test_commands_that_watch_use_the_only_local_cluster(lab: Lab) -> None:
     ash, birch = lab.add("ash", "birch")
     assert "no cluster is named" in ash.starling("status").fails()
-    secret = ash.write("elsewhere", "ab" * 32)
+    secret = ash.write("elsewhere", secrets.token_hex(32))
     secret.chmod(0o600)
     ash.starling("--role", "scheduler", "--secret-file", "elsewhere").ready()
     ash.join("--secret-file", "elsewhere").ready()
