@@ -8,7 +8,9 @@ use starling_core::protocol::LedgerState;
 use tokio::time::Instant;
 
 use crate::network::NO_TABLE_STORAGE;
-use crate::raft::{AppendRequest, AppendResponse, LogId, RaftSnapshot, SnapshotRequest, SnapshotResponse, Vote};
+use crate::raft::{
+    AppendRequest, AppendResponse, LogId, RaftSnapshot, SnapshotRequest, SnapshotResponse, Vote, VoteRequest,
+};
 use crate::shared::QuorumShared;
 use crate::store::ClusterId;
 use crate::table::TablePage;
@@ -28,7 +30,7 @@ impl QuorumShared {
         let encoded = match answer {
             // Only members of the same cluster get these answers.
             QuorumAnswer::Append(_) | QuorumAnswer::Heartbeat(_) | QuorumAnswer::Vote(_) => {
-                wire::encode(&(answer, self.rpc.health_report()))
+                wire::encode_member_answer(&answer, self.rpc.health_report())
             }
             _ => wire::encode(&answer),
         };
@@ -43,7 +45,7 @@ impl QuorumShared {
             return Ok(answer);
         }
         if self.problem().is_some() {
-            return Err(QuorumRefusal::Stopped);
+            return Err(if self.is_rolled_back() { QuorumRefusal::RolledBack } else { QuorumRefusal::Stopped });
         }
         let envelope = envelope.ok_or(QuorumRefusal::Malformed)?;
         if envelope.needs_table() && self.rpc.table.is_none() {
@@ -73,16 +75,14 @@ impl QuorumShared {
                 }
                 Ok(QuorumAnswer::Heartbeat(answer))
             }
-            QuorumRequest::Vote(request) => {
-                let term = request.vote.leader_id.term;
-                if !self.rpc.lease.admit_vote(term, Instant::now()) {
-                    return Err(QuorumRefusal::Stopped);
-                }
-                let answer = self.raft.vote(request).await.map_err(|_| QuorumRefusal::Stopped)?;
-                if answer.vote_granted {
-                    self.rpc.lease.observe_term(term);
-                }
-                Ok(QuorumAnswer::Vote(answer))
+            QuorumRequest::Vote(request) => self.vote(request).await,
+            QuorumRequest::SuccessorVote(request) => {
+                self.release_leases_for(&request).await?;
+                self.vote(request).await
+            }
+            QuorumRequest::TakeOver(vote) => Ok(QuorumAnswer::Accepted(self.take_over(vote).await)),
+            QuorumRequest::RolledBack { vote, acknowledged } => {
+                Ok(QuorumAnswer::Accepted(self.on_rollback_reported(vote, acknowledged)))
             }
             QuorumRequest::Snapshot(chunk) => self.snapshot(chunk).await,
             QuorumRequest::PreVote(last) => Ok(QuorumAnswer::PreVote(self.grants_pre_vote(last, Instant::now()))),
@@ -92,6 +92,18 @@ impl QuorumShared {
             QuorumRequest::ReadRow { key, index } => self.answer_row(key, index).await.ok_or(QuorumRefusal::Stopped),
             QuorumRequest::Summary(_) | QuorumRequest::Standing(_) => Err(QuorumRefusal::Malformed),
         }
+    }
+
+    async fn vote(&self, request: VoteRequest) -> Result<QuorumAnswer, QuorumRefusal> {
+        let term = request.vote.leader_id.term;
+        if !self.rpc.lease.admit_vote(term, Instant::now()) {
+            return Err(QuorumRefusal::Stopped);
+        }
+        let answer = self.raft.vote(request).await.map_err(|_| QuorumRefusal::Stopped)?;
+        if answer.vote_granted {
+            self.rpc.lease.observe_term(term);
+        }
+        Ok(QuorumAnswer::Vote(answer))
     }
 
     /// Openraft handles nothing during a write. A heartbeat does not wait for that, so slow disks cost no lease.
@@ -164,8 +176,9 @@ impl QuorumShared {
         if matches!(answer, AppendResponse::HigherVote(_)) {
             request_guard.refused();
         } else {
-            request_guard.accepted();
+            // The term comes first, since a successor relies on it as soon as no request is in progress.
             self.rpc.lease.observe_term(vote.leader_id.term);
+            request_guard.accepted();
         }
         Ok(answer)
     }
@@ -210,8 +223,8 @@ impl QuorumShared {
         let response = self.raft.install_full_snapshot(chunk.vote, snapshot).await;
         let response = response.map_err(|_| QuorumRefusal::Stopped)?;
         if response.vote == chunk.vote {
-            request_guard.accepted();
             self.rpc.lease.observe_term(chunk.vote.leader_id.term);
+            request_guard.accepted();
         } else {
             request_guard.refused();
         }

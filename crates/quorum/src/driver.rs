@@ -239,6 +239,10 @@ impl QuorumDriver {
         let members = metrics.membership_config.nodes().map(|(node, _)| *node);
         *self.shared.rpc.lagging.lock() = members.filter(|node| !self.is_ready(metrics, *node, now)).collect();
         self.watch_commits(metrics, now);
+        if self.shared.has_resigned(metrics) {
+            // Without heartbeats, the voters elect a leader even if no successor takes over.
+            return;
+        }
         let deadline = *self.shared.transfer_deadline.lock();
         if let Some(deadline) = deadline {
             if now < deadline {
@@ -260,7 +264,8 @@ impl QuorumDriver {
                 && self.shared.store.disk_full().is_none()
                 && !self.shared.is_write_hung()
             {
-                match idle_log_end(metrics) {
+                // Only openraft's own requests find out whether a member has its lost entries back.
+                match idle_log_end(metrics).filter(|_| !self.has_rolled_back_member(metrics)) {
                     Some(end) => self.repeat_commit(metrics, end),
                     None => drop(self.shared.raft.trigger().heartbeat().await),
                 }
@@ -279,6 +284,11 @@ impl QuorumDriver {
             *self.shared.transfer_deadline.lock() = Some(now + election_time);
             self.next_resignation_at = now + election_time * 2;
         }
+    }
+
+    fn has_rolled_back_member(&self, metrics: &Metrics) -> bool {
+        let mut members = metrics.membership_config.nodes();
+        members.any(|(node, _)| self.shared.rpc.acknowledged.lost(self.term, *node).is_some())
     }
 
     /// Decides whether the cluster is stalled.
@@ -301,6 +311,11 @@ impl QuorumDriver {
         for to in members.filter(|node| *node != self.shared.config.node) {
             let (shared, vote) = (Arc::clone(&self.shared), metrics.vote);
             self.tasks.spawn(async move {
+                if let Some(acknowledged) = shared.rpc.acknowledged.lost(vote.leader_id.term, to) {
+                    // The member must not count towards the lease. One of protocol 15 refuses this request.
+                    drop(shared.rpc.exchange(to, QuorumRequest::RolledBack { vote, acknowledged }).await);
+                    return BackgroundOutcome::Nothing;
+                }
                 let answer = shared.rpc.send_request(to, QuorumRequest::Heartbeat { vote, has_quorum }).await;
                 match answer {
                     Ok(QuorumAnswer::Heartbeat(AppendResponse::HigherVote(_))) => {
@@ -341,6 +356,8 @@ impl QuorumDriver {
         let timeouts = self.shared.config.timeouts;
         let members: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(node, _)| *node).collect();
         self.last_answers.retain(|node, _| members.contains(node));
+        self.shared.rpc.protocols.lock().retain(|node, _| members.contains(node));
+        self.shared.rpc.acknowledged.retain(|node| members.contains(node));
         let has_returned = |node: NodeId, left_at: Instant| {
             let since = now.saturating_duration_since(left_at + timeouts.lease);
             self.shared.rpc.lease.has_acked(self.term, node, now, since)
@@ -399,8 +416,8 @@ impl QuorumDriver {
         (node == self.shared.config.node || (is_caught_up && is_responsive)) && !self.shared.has_hung_disk(node)
     }
 
-    /// Leadership transfer: steps down once a pinned voter has caught up. That voter wins the election, because it has
-    /// the shortest election delay.
+    /// Leadership transfer: steps down once a pinned voter has caught up. If that voter cannot be named as the successor,
+    /// it wins the election because it has the shortest election delay.
     fn transfer_to_pinned_voter(&mut self, metrics: &Metrics, now: Instant) {
         let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let is_voter = |other: &NodeId| configs(metrics).iter().all(|voters| voters.contains(other));
@@ -421,6 +438,13 @@ impl QuorumDriver {
         if now >= self.next_transfer_at.max(since + timeouts.hand_over_after) {
             tracing::info!(better = %successor, "handing over to a pinned node");
             *self.shared.transfer_deadline.lock() = Some(now + timeouts.follower_lease() * 4);
+            if self.shared.successors().contains(&successor) {
+                let shared = Arc::clone(&self.shared);
+                self.tasks.spawn(async move {
+                    shared.transfer_leadership(vec![successor]).await;
+                    BackgroundOutcome::Nothing
+                });
+            }
         }
     }
 

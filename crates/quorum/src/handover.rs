@@ -1,6 +1,7 @@
 //! Hands the vote of a node that leaves to a learner. The node asks the leader until it has lost its vote, and the
 //! leader's driver changes the voters.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -55,6 +56,7 @@ impl QuorumShared {
         let (node, is_pinned) = (self.config.node, self.config.rank.pinned);
         let (started, election_timeout) = (Instant::now(), self.config.timeouts.follower_lease() * 3);
         let mut answered_at = started;
+        self.is_leaving.store(true, Ordering::Relaxed);
         loop {
             let view = self.current_view(Instant::now());
             let is_voter = view.voters.contains(&node) || view.settled_voters.contains(&node);
@@ -66,6 +68,7 @@ impl QuorumShared {
                     Ok(_) => HandoverState::NoSuccessor,
                     Err(_) => HandoverState::NotLeader,
                 },
+                None if self.has_resigned(&self.metrics()) => self.on_leave(node, is_pinned),
                 None => HandoverState::NotLeader,
             };
             let may_elect = || {
@@ -87,7 +90,9 @@ impl QuorumShared {
     /// Handles the request of a member that leaves.
     pub(crate) fn on_leave(&self, node: NodeId, is_pinned: bool) -> HandoverState {
         let (metrics, now) = (self.metrics(), Instant::now());
-        if self.has_leader_lease(now).is_none() {
+        // A leader that gives the only vote away resigns before that change is committed.
+        let awaits_own_handover = node == self.config.node && self.has_resigned(&metrics);
+        if self.has_leader_lease(now).is_none() && !awaits_own_handover {
             return HandoverState::NotLeader;
         }
         let departure = Departure { at: now, is_pinned };

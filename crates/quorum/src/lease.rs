@@ -3,7 +3,7 @@
 //! A leader holds the lease while a quorum has acknowledged requests of its term that were sent less than one lease
 //! duration ago. A node that has acknowledged one neither votes nor campaigns for somewhat longer than that. Any two
 //! quorums intersect, so no other leader can be elected meanwhile. The common node may be the leader itself, whose
-//! lease ends when it votes for another node.
+//! lease ends when it votes for another node. Only the successor of a leader that has resigned skips that wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,6 +32,10 @@ struct LeaseState {
     contested_term: u64,
     /// The end of the lease that this node has granted without openraft.
     promised_until: Instant,
+    /// The last term in which this node has resigned as the leader.
+    resigned_term: Option<u64>,
+    /// The last term in which this node has campaigned as the successor of a leader that has resigned.
+    successor_term: Option<u64>,
 }
 
 impl LeaderLease {
@@ -47,6 +51,8 @@ impl LeaderLease {
             requests_in_progress: 0,
             contested_term: 0,
             promised_until: now,
+            resigned_term: None,
+            successor_term: None,
         };
         LeaderLease(Mutex::new(state))
     }
@@ -85,7 +91,18 @@ impl LeaderLease {
             **voter == node || sent.is_some_and(|sent| now.saturating_duration_since(*sent) < lease)
         };
         let is_quorum = |voters: &BTreeSet<NodeId>| voters.iter().filter(has_acked).count() * 2 > voters.len();
-        state.highest_term <= term && !configs.is_empty() && configs.iter().all(is_quorum)
+        let has_ended = state.highest_term > term || state.resigned_term >= Some(term);
+        !has_ended && !configs.is_empty() && configs.iter().all(is_quorum)
+    }
+
+    /// Ends this node's lease for the rest of `term`, whatever its followers acknowledge.
+    pub(crate) fn resign(&self, term: u64) {
+        let mut state = self.state();
+        state.resigned_term = state.resigned_term.max(Some(term));
+    }
+
+    pub(crate) fn has_resigned(&self, term: u64) -> bool {
+        self.state().resigned_term >= Some(term)
     }
 
     /// The number of nodes in `nodes` that have acknowledged the leader of `term` within `lease`.
@@ -119,6 +136,18 @@ impl LeaderLease {
         let is_free = now >= state.promised_until;
         if is_free {
             state.contested_term = state.contested_term.max(term);
+        }
+        is_free
+    }
+
+    /// Returns whether this node has granted leases only before `term`, in which a successor campaigns. Those have ended,
+    /// so its [promises](Self::promise) are void.
+    pub(crate) fn admit_successor(&self, term: u64) -> bool {
+        let mut state = self.state();
+        let is_free = state.highest_term < term;
+        if is_free {
+            state.contested_term = state.contested_term.max(term);
+            state.promised_until = Instant::now();
         }
         is_free
     }
@@ -165,6 +194,25 @@ impl LeaderLease {
             state.contested_term = state.contested_term.max(state.highest_term.saturating_add(1));
         }
         is_leader_silent.then(campaign)
+    }
+
+    /// Calls `campaign` in place of the leader of `term`, which has resigned, unless this node may have acknowledged a
+    /// later leader. Returns whether it has.
+    pub(crate) fn campaign_as_successor(&self, term: u64, campaign: impl FnOnce()) -> bool {
+        let mut state = self.state();
+        let is_free = state.requests_in_progress == 0 && state.highest_term == term;
+        if is_free {
+            let next_term = term.saturating_add(1);
+            state.contested_term = state.contested_term.max(next_term);
+            state.successor_term = Some(next_term);
+            campaign();
+        }
+        is_free
+    }
+
+    /// Returns whether this node campaigns as a successor in `term`.
+    pub(crate) fn is_successor_in(&self, term: u64) -> bool {
+        self.state().successor_term == Some(term)
     }
 
     fn state(&self) -> MutexGuard<'_, LeaseState> {
@@ -248,6 +296,27 @@ mod tests {
             !lease.is_held(8, node(1), &configs, start, LEASE)
                 && !lease.is_held(8, node(1), &[set(&[1])], start, LEASE)
         );
+    }
+
+    #[test]
+    fn a_resignation_ends_the_lease_for_the_rest_of_the_term() {
+        let start = Instant::now();
+        let (lease, configs) = (LeaderLease::new(start), [set(&[1, 2, 3])]);
+        lease.resign(7);
+        lease.record_ack(7, node(2), start);
+        assert!(!lease.is_held(7, node(1), &configs, start, LEASE));
+        lease.record_ack(9, node(2), start);
+        assert!(lease.is_held(9, node(1), &configs, start, LEASE));
+    }
+
+    #[test]
+    fn a_late_successor_does_not_cut_short_the_lease_of_a_later_leader() {
+        let lease = LeaderLease::new(Instant::now());
+        lease.observe_term(8);
+        assert!(lease.promise(8, Instant::now(), LEASE * 60));
+        assert!(!lease.campaign_as_successor(7, || panic!("it has campaigned")));
+        assert!(!lease.admit_successor(8) && !lease.admit_vote(8, Instant::now()));
+        assert!(lease.admit_successor(9) && lease.admit_vote(9, Instant::now()));
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! - **One leader at a time.** A leader holds a lease that a quorum renews. Followers neither vote nor campaign for 10%
 //!   longer than the lease. [`Quorum::has_leader_lease`] reads the monotonic clock, which keeps running while a process
 //!   is paused. The clock may stop while a machine is suspended; then only the terms fence off a stale leader.
+//!   A leader that names a successor ends its lease first.
 //! - **Committed entries are durable.** [`Quorum::propose`] returns once a quorum has the entry on disk. A node with
 //!   corrupt files does not start.
 //! - **Pre-vote.** A node campaigns only if it can win, so it does not depose a healthy leader.
@@ -22,6 +23,7 @@
 //! - `table`: the key-value table in which entities store their state.
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
 //!   learners. `handover`: the vote of a node that leaves. `retirement`: the votes of nodes that an operator removes.
+//! - `succession`: the transfer of leadership. `rollback`: members that have lost acknowledged entries.
 //! - `health`: slow and hung disks, and the resignation of a leader that has one.
 //! - `compaction`: snapshots, and the length of the log. `conflict`: nodes of two clusters that meet. `recovery`: a new
 //!   cluster from the state of an old one.
@@ -49,8 +51,10 @@ mod raft;
 mod record;
 mod recovery;
 mod retirement;
+mod rollback;
 mod shared;
 mod store;
+mod succession;
 mod table;
 mod view;
 mod wire;
@@ -64,6 +68,7 @@ pub use recovery::{BackupOrigin, found_anew};
 pub use retirement::ReleaseError;
 pub use starling_core::election::{Rank, Reach};
 pub use store::stored_voters::stored_voters;
+pub use store::stored_work::has_stored_work;
 pub use table::{METADATA_PREFIX, Row, TableError, TableStorage, TableWrite, row_checksum, verify_row};
 pub use view::View;
 pub use wire::REQUEST_BYTES_MAX;

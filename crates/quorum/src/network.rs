@@ -27,7 +27,9 @@ use crate::raft::{
     AppendRequest, AppendResponse, RaftSnapshot, SnapshotRequest, SnapshotResponse, Types, Vote, VoteRequest,
     VoteResponse,
 };
+use crate::rollback::{AcknowledgedEntries, describe_rollback};
 use crate::store::QuorumStore;
+use crate::succession::appoints_only_voter;
 use crate::table::Table;
 use crate::wire::{self, QuorumAnswer, QuorumRefusal, QuorumRequest};
 
@@ -57,6 +59,9 @@ pub(crate) struct QuorumRpc {
     pub(crate) lagging: Mutex<Vec<NodeId>>,
     /// The nodes of other clusters that the driver has yet to ask for their summaries.
     pub(crate) strangers: Mutex<BTreeSet<NodeId>>,
+    /// The protocol that each member has spoken in its last answer.
+    pub(crate) protocols: Mutex<BTreeMap<NodeId, u32>>,
+    pub(crate) acknowledged: AcknowledgedEntries,
 }
 
 /// The reason why a request got no answer.
@@ -106,7 +111,8 @@ impl QuorumRpc {
         let (answer, report) =
             wire::decode_answer(&answer).ok_or_else(|| CallError::Failed("the answer cannot be read".to_owned()))?;
         if let Some(report) = report {
-            self.record_report(to, report);
+            self.record_report(to, report.health);
+            self.protocols.lock().insert(to, report.protocol);
         }
         Ok(answer)
     }
@@ -130,6 +136,7 @@ impl QuorumRpc {
                 format!("node {peer} does not understand this node: run the same version on both")
             }
             QuorumRefusal::NoTableStorage => format!("node {peer} {NO_TABLE_STORAGE}"),
+            QuorumRefusal::RolledBack => describe_rollback(peer),
             QuorumRefusal::NoCluster | QuorumRefusal::Stopped => return,
         };
         self.report_problem(text);
@@ -200,6 +207,13 @@ impl RaftNetwork<Types> for RaftPeer {
         _: RPCOption,
     ) -> impl Future<Output = Result<AppendResponse, RaftRpcError<openraft::error::Infallible>>> + Send {
         let (term, count, sent) = (request.vote.leader_id.term, request.entries.len() as u64, Instant::now());
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        // This is read before the request is sent, since another request may overtake it.
+        let acknowledged = self.rpc.acknowledged.last(term, self.node);
+        if appoints_only_voter(&request) {
+            self.rpc.lease.resign(term);
+        }
         async move {
             let answer = match self.rpc.send_request(self.node, QuorumRequest::Append(request)).await {
                 Ok(QuorumAnswer::Append(answer)) => answer,
@@ -209,9 +223,18 @@ impl RaftNetwork<Types> for RaftPeer {
                 }
                 Err(error) => return Err(unreachable_error(error)),
             };
-            if !matches!(answer, AppendResponse::HigherVote(_)) {
-                self.rpc.lease.record_ack(term, self.node, sent);
+            match answer {
+                AppendResponse::HigherVote(_) => return Ok(answer),
+                AppendResponse::Conflict if acknowledged.is_some() && previous <= acknowledged => {
+                    self.rpc.acknowledged.record_loss(term, self.node);
+                    self.rpc.report_problem(describe_rollback(self.node));
+                    return Err(unreachable_error(CallError::Failed("the node has lost entries".to_owned())));
+                }
+                AppendResponse::Conflict => {}
+                AppendResponse::Success => self.rpc.acknowledged.record(term, self.node, last),
+                AppendResponse::PartialSuccess(last) => self.rpc.acknowledged.record(term, self.node, last),
             }
+            self.rpc.lease.record_ack(term, self.node, sent);
             Ok(answer)
         }
     }
@@ -224,12 +247,17 @@ impl RaftNetwork<Types> for RaftPeer {
         option: RPCOption,
     ) -> Result<openraft::raft::SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
         let mut cancel = Box::pin(cancel);
-        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let last = snapshot.meta.last_log_id;
+        let index = last.map_or(0, |id| id.index);
         tokio::select! {
             sent = self.rpc.send_table(self.node, vote, index) => sent.map_err(unreachable)?,
             closed = &mut cancel => return Err(closed.into()),
         }
-        Chunked::send_snapshot(self, vote, snapshot, cancel, option).await
+        let response = Chunked::send_snapshot(self, vote, snapshot, cancel, option).await?;
+        if response.vote == vote {
+            self.rpc.acknowledged.record(vote.leader_id.term, self.node, last);
+        }
+        Ok(response)
     }
 
     async fn install_snapshot(
@@ -256,7 +284,12 @@ impl RaftNetwork<Types> for RaftPeer {
         request: VoteRequest,
         _: RPCOption,
     ) -> Result<VoteResponse, RaftRpcError<openraft::error::Infallible>> {
-        match self.rpc.send_request(self.node, QuorumRequest::Vote(request)).await {
+        let request = if self.rpc.lease.is_successor_in(request.vote.leader_id.term) {
+            QuorumRequest::SuccessorVote(request)
+        } else {
+            QuorumRequest::Vote(request)
+        };
+        match self.rpc.send_request(self.node, request).await {
             Ok(QuorumAnswer::Vote(answer)) => Ok(answer),
             Ok(_) => Err(mismatched_response()),
             Err(error) => Err(unreachable_error(error)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,11 +30,12 @@ use crate::log::Log;
 use crate::machine::{AppliedLedger, LedgerStateMachine};
 use crate::network::{CallError, QuorumRpc, RaftPeerFactory, Transport};
 use crate::raft::{Metrics, Raft};
+use crate::rollback::{AcknowledgedEntries, describe_rollback};
 use crate::shared::{MeshHints, QuorumShared};
 use crate::store::{ClusterId, QuorumStore, files};
 use crate::table::Table;
 use crate::view::View;
-use crate::wire::{QuorumAnswer, QuorumRequest};
+use crate::wire::{QuorumAnswer, QuorumRefusal, QuorumRequest};
 
 /// The number of attempts to reach a voter that times out.
 const PROBE_ATTEMPTS: usize = 3;
@@ -162,14 +164,32 @@ impl Quorum {
         if node == shared.config.node {
             return shared.problem().is_none() && !shared.is_write_hung();
         }
+        if shared.rpc.acknowledged.lost(shared.metrics().current_term, node).is_some() {
+            return false;
+        }
         for _ in 0..PROBE_ATTEMPTS {
             // The probe has no effect on the receiver.
-            match shared.rpc.send_request(node, QuorumRequest::PreVote(None)).await {
+            match shared.rpc.exchange(node, QuorumRequest::PreVote(None)).await {
                 Err(CallError::TimedOut(_)) => {}
+                Ok(QuorumAnswer::Refused(refusal)) => {
+                    shared.rpc.report_refusal(node, &refusal);
+                    if matches!(refusal, QuorumRefusal::RolledBack) {
+                        self.wait_until_shown(&describe_rollback(node)).await;
+                    }
+                    return false;
+                }
                 answer => return matches!(answer, Ok(QuorumAnswer::PreVote(_))),
             }
         }
         false
+    }
+
+    /// Waits briefly until the view has this problem, so that a status which counts a voter as lost also says why.
+    async fn wait_until_shown(&self, problem: &str) {
+        let (shared, mut view) = (self.shared(), self.view());
+        shared.wake.notify_one();
+        let shown = view.wait_for(|view| view.problem.as_ref().is_some_and(|all| all.contains(problem)));
+        drop(timeout(shared.config.timeouts.heartbeat, shown).await);
     }
 
     /// Handles a request from the node `from`. The transport must have authenticated the sender. A request
@@ -370,6 +390,8 @@ async fn open_raft(
         problems: Mutex::default(),
         lagging: Mutex::default(),
         strangers: Mutex::default(),
+        protocols: Mutex::default(),
+        acknowledged: AcknowledgedEntries::default(),
     });
     let machine = LedgerStateMachine { store: Arc::clone(&store), applied: Arc::clone(&applied), table };
     let raft = Raft::new(
@@ -396,6 +418,7 @@ async fn open_raft(
         membership_lock: tokio::sync::Mutex::new(()),
         incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
         leaving: Mutex::default(),
+        is_leaving: AtomicBool::new(false),
         retiring: Mutex::default(),
         resolution: Mutex::default(),
         rival: Mutex::default(),

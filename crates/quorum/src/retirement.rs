@@ -110,6 +110,9 @@ impl Quorum {
         if has_changed {
             members::apply_change(&shared.raft, MembershipChange::ReplaceVoters(next), timeouts.lease * 4).await;
         }
+        if steps_down {
+            shared.transfer_leadership(shared.successors()).await;
+        }
         // After a change, the next call checks its outcome.
         if steps_down { Err(ReleaseError::NotLeader) } else { Ok(!has_changed) }
     }

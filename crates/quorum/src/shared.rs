@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use openraft::ServerState;
 use parking_lot::Mutex;
@@ -45,9 +46,11 @@ pub(crate) struct QuorumShared {
     pub(crate) incoming_snapshot: tokio::sync::Mutex<IncomingSnapshot>,
     /// The members that have told this leader that they leave, and have not answered since.
     pub(crate) leaving: Mutex<BTreeMap<NodeId, Departure>>,
+    /// True once this node is about to stop. It then does not take over from a leader.
+    pub(crate) is_leaving: AtomicBool,
     /// The nodes that this leader does not promote, because they are being retired.
     pub(crate) retiring: Mutex<BTreeSet<NodeId>>,
-    /// What the driver must do about another cluster.
+    /// What the driver must do about another cluster, or about a rollback.
     pub(crate) resolution: Mutex<Option<Resolution>>,
     /// The restored cluster that this node has met while it had no quorum.
     pub(crate) rival: Mutex<Option<Rival>>,
@@ -142,7 +145,7 @@ impl QuorumShared {
             ProposeError::Closed
         } else if let Some(reason) = self.store.disk_full() {
             ProposeError::Full(reason)
-        } else if self.is_elected(&metrics) && self.transfer_deadline.lock().is_none() {
+        } else if self.is_elected(&metrics) && !self.has_resigned(&metrics) && self.transfer_deadline.lock().is_none() {
             ProposeError::NoQuorum
         } else {
             let leader = metrics.current_leader.filter(|leader| *leader != self.config.node);
@@ -232,7 +235,7 @@ impl QuorumShared {
             lagging: if leader.is_some() { self.rpc.lagging.lock().clone() } else { Vec::new() },
             founded: founded.or_else(|| self.store.founding_term()).unwrap_or_default(),
             has_table,
-            is_halted: self.store.halted().is_some(),
+            is_halted: self.store.halted().is_some() && !self.is_rolled_back(),
             problem,
         }
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
-use starling_core::protocol::V11;
+use starling_core::protocol::{V11, V15};
 use starling_core::wire::PROTOCOL_VERSION;
 
 use crate::conflict::{ClusterSummary, Standing};
@@ -76,6 +76,12 @@ pub(crate) enum QuorumRequest {
     Standing(Standing),
     /// Asks for the value of a row at this log index or a later one. Since protocol 13.
     ReadRow { key: Bytes, index: u64 },
+    /// Asks the node to campaign at once. The sender was elected with this vote, and has resigned. Since protocol 16.
+    TakeOver(Vote),
+    /// As `Vote`, from a node that the leader of the previous term has asked to take over. Since protocol 16.
+    SuccessorVote(VoteRequest),
+    /// Tells the node that it has lost an entry which it has acknowledged to this leader. Since protocol 16.
+    RolledBack { vote: Vote, acknowledged: LogId },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,6 +101,8 @@ pub(crate) enum QuorumAnswer {
     Standing(Standing),
     /// The verified value of a row, or `None` if there is no such row.
     Row(Option<Bytes>),
+    /// Whether the node acts on `TakeOver` or `RolledBack`.
+    Accepted(bool),
 }
 
 /// The reason why a request was refused.
@@ -110,6 +118,8 @@ pub(crate) enum QuorumRefusal {
     Stopped,
     /// The sender's log needs the table, for which this node has no storage.
     NoTableStorage,
+    /// The node's files were rolled back. Protocol 15 cannot decode this, which counts as a failed request too.
+    RolledBack,
 }
 
 /// Encodes a request of a node whose log has `log_format`. `None` if it is too large.
@@ -136,13 +146,26 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
     (bytes.len() <= REQUEST_BYTES_MAX).then(|| Bytes::from(bytes))
 }
 
-/// Decodes an answer, and the report that follows it since protocol 13. `None` if it is too large or malformed.
-pub(crate) fn decode_answer(bytes: &[u8]) -> Option<(QuorumAnswer, Option<HealthReport>)> {
+/// What follows the answers of a member of the same cluster.
+pub(crate) struct MemberReport {
+    pub(crate) health: HealthReport,
+    /// The latest protocol that the member speaks. It follows the health since protocol 16, where protocol 15 ignores it.
+    pub(crate) protocol: u32,
+}
+
+/// Encodes an answer with a [`MemberReport`].
+pub(crate) fn encode_member_answer(answer: &QuorumAnswer, health: HealthReport) -> Option<Bytes> {
+    encode(&(answer, health, PROTOCOL_VERSION))
+}
+
+/// Decodes an answer, and the report that may follow it. `None` if it is too large or malformed.
+pub(crate) fn decode_answer(bytes: &[u8]) -> Option<(QuorumAnswer, Option<MemberReport>)> {
     if bytes.len() > REQUEST_BYTES_MAX {
         return None;
     }
     let (answer, rest) = postcard::take_from_bytes(bytes).ok()?;
-    Some((answer, postcard::from_bytes(rest).ok()))
+    let Ok((health, rest)) = postcard::take_from_bytes(rest) else { return Some((answer, None)) };
+    Some((answer, Some(MemberReport { health, protocol: postcard::from_bytes(rest).unwrap_or(V15) })))
 }
 
 /// Decodes and checks a request of the node `from`. `None` if it is malformed, or if no correct node would send it.
@@ -160,12 +183,16 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
     let is_valid = matches!(envelope.protocol & !TABLE_FLAG, PROTOCOL | V11..=PROTOCOL_VERSION)
         && match &envelope.request {
             QuorumRequest::Append(append) => is_leader_vote(&append.vote, from) && is_consecutive(append),
-            QuorumRequest::Vote(request) => !request.vote.committed && request.vote.leader_id.voted_for == Some(from),
+            QuorumRequest::Vote(request) | QuorumRequest::SuccessorVote(request) => {
+                !request.vote.committed && request.vote.leader_id.voted_for == Some(from)
+            }
             QuorumRequest::Snapshot(chunk) => {
                 let end = chunk.offset.checked_add(chunk.data.len() as u64);
                 is_leader_vote(&chunk.vote, from) && end.is_some_and(|end| end <= SNAPSHOT_BYTES_MAX)
             }
-            QuorumRequest::Heartbeat { vote, .. } => is_leader_vote(vote, from),
+            QuorumRequest::Heartbeat { vote, .. }
+            | QuorumRequest::TakeOver(vote)
+            | QuorumRequest::RolledBack { vote, .. } => is_leader_vote(vote, from),
             QuorumRequest::TablePage(page) => is_leader_vote(&page.vote, from),
             QuorumRequest::PreVote(_)
             | QuorumRequest::HasTableStorage

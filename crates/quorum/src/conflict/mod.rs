@@ -20,7 +20,7 @@ use crate::shared::QuorumShared;
 use crate::store::{ClusterId, HALTED};
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
-/// What the driver must do about another cluster.
+/// What the driver must do about another cluster, or about a [rollback](crate::rollback).
 pub(crate) enum Resolution {
     /// The node forgets its own cluster. The other one's leader then invites it.
     Abandon,

@@ -6,7 +6,8 @@
 //! - `snapshot`: the ledger up to some entry, which allows the log to drop the entries before.
 //! - `acknowledged`: the last entry that the node has acknowledged, which tells a damaged log from a torn append. It is
 //!   not synced, so that an append costs one sync. After a power failure it may be behind, but never ahead.
-//! - `halted`: the reason why the node has stopped serving, after a [conflict](crate::conflict) with another cluster.
+//! - `halted`: the reason why the node has stopped serving, after a [conflict](crate::conflict) with another cluster
+//!   or a [rollback](crate::rollback).
 //!
 //! `vote` and `snapshot` are replaced atomically. After a crash the files hold at least everything that was
 //! acknowledged; otherwise the node refuses to start, since a lost vote or entry would break Raft's safety.
@@ -18,6 +19,7 @@ mod cluster_id;
 pub(crate) mod files;
 mod latency;
 pub(crate) mod stored_voters;
+pub(crate) mod stored_work;
 
 use std::collections::BTreeMap;
 use std::io;

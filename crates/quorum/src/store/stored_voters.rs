@@ -28,7 +28,7 @@ pub fn stored_voters(directory: &Path) -> Result<BTreeSet<NodeId>, QuorumError> 
 }
 
 /// A disk with a copy of one file, since opening the real one would lock it.
-fn copy_of(directory: &Path, name: &str) -> Result<MemoryDisk, QuorumError> {
+pub(super) fn copy_of(directory: &Path, name: &str) -> Result<MemoryDisk, QuorumError> {
     let (path, mut disk) = (directory.join(name), MemoryDisk::new());
     match std::fs::read(&path).and_then(|content| disk.replace(name, &content)) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
