@@ -125,7 +125,7 @@ impl QuorumRpc {
         }
     }
 
-    fn report_refusal(&self, peer: NodeId, refusal: &QuorumRefusal) {
+    pub(crate) fn report_refusal(&self, peer: NodeId, refusal: &QuorumRefusal) {
         let text = match refusal {
             QuorumRefusal::OtherCluster => return self.note_stranger(peer),
             QuorumRefusal::Malformed if let Some(protocol) = self.store.hard_state().log_protocol() => format!(
