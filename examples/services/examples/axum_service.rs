@@ -23,7 +23,7 @@ use axum::{Json, Router};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 use starling::mesh::parse_addr;
-use starling::{ClusterSecret, Node, NodeConfig, NodeHandle, NodeRole, RemoteMessage, Threads};
+use starling::{Node, NodeConfig, NodeHandle, NodeRole, RemoteMessage, Threads};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Counts the words of a string. Any free worker runs this task.
@@ -97,15 +97,10 @@ fn unavailable(error: impl std::error::Error) -> (StatusCode, String) {
 
 /// Starts this service's node. It runs tasks, and holds the scheduler if no other node does.
 async fn start_node(join: Option<&str>) -> anyhow::Result<Node> {
-    // Services on this machine share the default secret file. The first one creates it.
-    let secret = match ClusterSecret::find(None, None) {
-        Ok((secret, _)) => secret,
-        Err(_) => ClusterSecret::create_default()?.0,
-    };
+    // On loopback, services and commands share the default secret file. The first service creates it.
     let config = NodeConfig {
         listen: vec![parse_addr("/ip4/127.0.0.1/tcp/0")?],
         join: join.map(parse_addr).transpose()?.into_iter().collect(),
-        secret: Some(secret),
         ..NodeConfig::new(NodeRole::Auto)
     };
     Ok(Node::start(config).await?)

@@ -8,6 +8,28 @@
   become: false
   register: starling_secret_here
 
+# The inventory may be in any repository. Git exits with 1 if it does not ignore the file, and with 128 outside of one.
+- name: Ask git whether it ignores the secret's file # noqa: command-instead-of-module
+  ansible.builtin.command:
+    argv: [git, -C, "{{ starling_secret_file | dirname }}", check-ignore, --quiet, --no-index, "{{ starling_secret_file | basename }}"]
+  delegate_to: localhost
+  become: false
+  check_mode: false
+  changed_when: false
+  failed_when: false
+  register: starling_secret_ignored
+
+- name: Keep the secret and its rotated copies out of git
+  ansible.builtin.lineinfile:
+    path: "{{ starling_secret_file | dirname | default('.', true) }}/.gitignore"
+    line: "/{{ starling_secret_file | basename }}*"
+    create: true
+    mode: "0644"
+  delegate_to: localhost
+  become: false
+  throttle: 1
+  when: not starling_secret and starling_secret_ignored.rc == 1
+
 - name: Take the secret of a cluster that exists
   when: starling_part == 'scheduler' and not starling_secret and not starling_secret_here.stat.exists
   block:
