@@ -17,6 +17,8 @@ mod order_tests;
 pub mod testing;
 
 pub use data_dir::DataDir;
+#[doc(hidden)]
+pub use data_dir::SkippedDirectory;
 #[cfg(feature = "entities")]
 pub use node::entities::{admin_of, recover, restore, restore_replacing};
 #[doc(hidden)]

@@ -100,6 +100,8 @@ pub struct MeshOptions {
     /// Set on the nodes of a test cluster.
     pub(crate) switch: Option<NetworkSwitch>,
     pub(crate) cluster: Option<ClusterLabel>,
+    /// The parent of the user's default data directories.
+    pub(crate) state_directory: Option<PathBuf>,
     pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) is_stealing_disabled: bool,
     pub(crate) bootstraps_together: bool,
@@ -177,6 +179,15 @@ impl MeshOptions {
     #[must_use]
     pub fn default_data_dir_of(mut self, label: Option<String>) -> MeshOptions {
         self.cluster = Some(ClusterLabel(label));
+        self
+    }
+
+    /// Makes the node mark the default data directories below `state_directory` as superseded, if they have recorded its
+    /// join address and belong to another cluster than the one that answers there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn supersede_directories_in(mut self, state_directory: PathBuf) -> MeshOptions {
+        self.state_directory = Some(state_directory);
         self
     }
 

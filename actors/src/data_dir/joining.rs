@@ -72,13 +72,20 @@ pub(super) fn candidates(
     let tag = running.voters.first().map(NodeId::hex).unwrap_or_default();
     let new_paths = base_paths.iter().map(|path| {
         let unused = label.candidates(vec![path.clone()]).next().filter(|path| !has_state(path));
-        unused.unwrap_or_else(|| {
-            let mut name = label.labelled_path(path).into_os_string();
-            name.push(format!("+{tag:.TAG_LEN$}"));
-            name.into()
-        })
+        unused.unwrap_or_else(|| tagged_path(label, path, &format!("{tag:.TAG_LEN$}")))
     });
     stored.into_iter().chain(new_paths).collect()
+}
+
+/// A directory without a cluster's state, for a node that may use none of its candidates.
+pub(super) fn unused_tagged_path(label: &ClusterLabel, base_path: &Path) -> Option<PathBuf> {
+    (1..=u16::MAX).map(|number| tagged_path(label, base_path, &number.to_string())).find(|path| !has_state(path))
+}
+
+fn tagged_path(label: &ClusterLabel, base_path: &Path, tag: &str) -> PathBuf {
+    let mut name = label.labelled_path(base_path).into_os_string();
+    name.push(format!("+{tag}"));
+    name.into()
 }
 
 /// The existing directories with a tag.

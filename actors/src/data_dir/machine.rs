@@ -43,7 +43,7 @@ fn is_generated_hostname(name: &str) -> bool {
 /// Chooses the directory for this machine: see [`DataDir::of_machine`](crate::DataDir::of_machine).
 pub(crate) fn choose_directory(shared_path: &Path, machine: Option<&str>) -> PathBuf {
     let mut host_path = shared_path.as_os_str().to_owned();
-    host_path.push(format!("-{}", file_name(machine.unwrap_or("unnamed"))));
+    host_path.push(host_suffix(machine));
     let host_path = PathBuf::from(host_path);
     // This machine has used its own directory before, while another one used `shared_path`.
     if host_path.join("quorum").exists() {
@@ -61,8 +61,18 @@ pub(crate) fn choose_directory(shared_path: &Path, machine: Option<&str>) -> Pat
     }
 }
 
+fn host_suffix(machine: Option<&str>) -> String {
+    format!("-{}", file_name(machine.unwrap_or("unnamed")))
+}
+
+/// The shared path for which [`choose_directory`] has chosen this one.
+pub(super) fn without_host_suffix(chosen_path: &Path) -> String {
+    let path = chosen_path.to_string_lossy();
+    path.strip_suffix(&host_suffix(name().as_deref())).unwrap_or(&path).to_owned()
+}
+
 /// Locks a directory. Retries briefly if it is in use, because the node being replaced may not have exited yet.
-fn lock_with_retry(directory: &Path) -> Result<File, DataError> {
+pub(super) fn lock_with_retry(directory: &Path) -> Result<File, DataError> {
     let started = Instant::now();
     loop {
         match lock(directory) {

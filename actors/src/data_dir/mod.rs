@@ -9,7 +9,9 @@ pub(crate) mod joining;
 mod machine;
 pub(crate) mod peers;
 mod privacy;
+mod skipped;
 pub(crate) mod stored;
+pub(crate) mod superseded;
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -25,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use self::addresses::RecordedAddresses;
 pub(crate) use self::cluster::{ClusterLabel, has_state};
 use self::joining::RunningCluster;
+pub use self::skipped::SkippedDirectory;
 
 /// The location of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +85,23 @@ impl DataDir {
             None => base_paths,
         }
     }
+
+    /// The candidates without the default directories that are superseded.
+    fn usable_candidates(
+        &self,
+        label: Option<&ClusterLabel>,
+        running: Option<&RunningCluster>,
+        has_join: bool,
+    ) -> Vec<PathBuf> {
+        let mut candidates = self.candidates(label, running);
+        if let Some(label) = label {
+            candidates.retain(|path| !superseded::applies_to(path, has_join));
+            if candidates.is_empty() {
+                candidates.extend(joining::unused_tagged_path(label, self.path()));
+            }
+        }
+        candidates
+    }
 }
 
 /// The longest wait for a directory that is in use.
@@ -130,15 +150,16 @@ impl ClaimedDirectory {
 }
 
 /// Claims a directory. Retries briefly if it is in use, because a killed process may not have exited yet. With a
-/// `cluster`, skips the directories of other clusters.
+/// `cluster`, skips the directories of other clusters, and those that are superseded.
 pub(crate) async fn claim_with_retry(
     directory: &DataDir,
     cluster: Option<&ClusterLabel>,
     running: Option<&RunningCluster>,
+    has_join: bool,
 ) -> Result<ClaimedDirectory, DataError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match claim(directory, cluster, running) {
+        match claim(directory, cluster, running, has_join) {
             Err(DataError::InUse(_)) if Instant::now() < deadline => sleep(LOCK_RETRY_INTERVAL).await,
             outcome => return outcome,
         }
@@ -150,8 +171,9 @@ fn claim(
     directory: &DataDir,
     cluster: Option<&ClusterLabel>,
     running: Option<&RunningCluster>,
+    has_join: bool,
 ) -> Result<ClaimedDirectory, DataError> {
-    let candidates = directory.candidates(cluster, running);
+    let candidates = directory.usable_candidates(cluster, running, has_join);
     match directory {
         DataDir::At(path) => claim_at(candidates.first().unwrap_or(path)),
         DataDir::FirstFree(base) => {
@@ -227,7 +249,7 @@ mod tests {
     use super::*;
 
     fn claim(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
-        super::claim(directory, None, None)
+        super::claim(directory, None, None, false)
     }
 
     #[test]

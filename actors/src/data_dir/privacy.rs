@@ -20,6 +20,7 @@ const OWN_NAMES: &[&str] = &[
     "quorum",
     "quorum.partial",
     "snapshots",
+    "superseded",
 ];
 
 /// The permission bits of the group and of all other users.

@@ -71,7 +71,7 @@ impl StoredDirectories {
         let is_own = |stored: &StoredDirectory| {
             matches!(default, DataDir::At(_)) || stored.host().is_none() || stored.host() == host
         };
-        let existing = list(default);
+        let existing = default.path().parent().map(list).unwrap_or_default();
         let mut own: Vec<&PathBuf> = existing.iter().filter(|path| candidates.contains(path)).collect();
         own.sort_by_cached_key(|path| candidates.iter().position(|candidate| candidate == *path));
         for stored in own.into_iter().filter_map(|path| StoredDirectory::at(path)).filter(is_own) {
@@ -93,9 +93,8 @@ impl StoredDirectories {
     }
 }
 
-/// The entries of the state directory that has `default`, and those of its numbered directories.
-fn list(default: &DataDir) -> Vec<PathBuf> {
-    let Some(state) = default.path().parent() else { return Vec::new() };
+/// The entries of the state directory, and those of its numbered directories.
+pub(super) fn list(state: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for parent in [state.to_owned(), state.join(NUMBERED_PARENT)] {
         paths.extend(parent.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));

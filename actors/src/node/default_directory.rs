@@ -6,7 +6,8 @@
 //! 3. one of this host for another `--listen`, whose identity the cluster lists and misses;
 //! 4. the one that its options lead to. If that cannot be written, a node without a role runs as a worker.
 //!
-//! It never takes a directory of another host name, which may be a clone's, and names those that it passes over.
+//! It never takes a directory of another host name, which may be a clone's, and names those that it passes over. It
+//! takes a [superseded] directory only if the cluster answers and lists it as a voter.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::discovery::{self, Discovery};
 use crate::data_dir::joining::{self, RunningCluster};
 use crate::data_dir::stored::{StoredDirectories, StoredDirectory};
-use crate::data_dir::{self, ClaimedDirectory, ClusterLabel, DataDir, peers};
+use crate::data_dir::{self, ClaimedDirectory, ClusterLabel, DataDir, peers, superseded};
 use crate::node_config::{MeshOptions, NodeConfig, NodeRole};
 
 /// The longest wait for a cluster whose first node starts at the same time as this one.
@@ -53,7 +54,7 @@ pub(super) async fn claim(directory: &DataDir, config: &NodeConfig, options: &Me
 }
 
 async fn claim_explicit(directory: &DataDir, config: &NodeConfig) -> Result<Claim, DataError> {
-    let claimed = data_dir::claim_with_retry(directory, None, None).await?;
+    let claimed = data_dir::claim_with_retry(directory, None, None, !config.join.is_empty()).await?;
     let stored = StoredDirectory::at(&claimed.path).filter(|stored| !config.join.is_empty() && stored.has_vote());
     Ok(match stored {
         Some(stored) if stored.has_recorded(&discovery::with_resolved(&config.join).await) => Claim::Voter(claimed),
@@ -87,6 +88,12 @@ impl Search<'_> {
         if let Some(claimed) = self.claim_own_vote().await? {
             return Ok(Claim::Voter(claimed));
         }
+        if must_ask && !is_refused && self.must_wait_for_superseded_vote() {
+            is_refused = !self.wait_for_any_cluster().await;
+            if let Some(claimed) = self.claim_own_vote().await? {
+                return Ok(Claim::Voter(claimed));
+            }
+        }
         if let Some(claimed) = self.claim_adopted() {
             return Ok(Claim::Other(claimed));
         }
@@ -116,13 +123,42 @@ impl Search<'_> {
         self.running.as_ref().map_or_else(|| stored.has_recorded(&self.join), |running| running.owns(&stored.path))
     }
 
+    fn is_superseded(&self, stored: &StoredDirectory) -> bool {
+        superseded::applies_to(&stored.path, !self.config.join.is_empty())
+    }
+
+    /// True if nobody answers, and all directories that the node could resume are superseded. If their cluster is the one
+    /// that comes back, it needs their votes.
+    fn must_wait_for_superseded_vote(&self) -> bool {
+        let own = || self.stored.own.iter().chain(&self.stored.adopted).filter(|stored| !stored.is_in_use());
+        self.running.is_none()
+            && !self.options.bootstraps_together
+            && own().all(|stored| self.is_superseded(stored))
+            && own().any(|stored| stored.has_recorded(&self.join) && stored.has_vote())
+    }
+
+    /// Waits as long as a node without a vote would wait to join. Returns false if a node has refused this one.
+    async fn wait_for_any_cluster(&mut self) -> bool {
+        let (time_limit, join) = (self.options.death_timeout.unwrap_or_default(), self.config.join.clone());
+        if self.started.elapsed() < time_limit {
+            tracing::info!("waiting for a cluster at --join, since this machine's vote there was superseded");
+        }
+        while self.running.is_none() && self.started.elapsed() < time_limit {
+            sleep(WAIT_INTERVAL).await;
+            if !self.discover(&join, Duration::ZERO).await {
+                return false;
+            }
+        }
+        true
+    }
+
     fn holds_vote(&self, stored: &StoredDirectory) -> bool {
         match &self.running {
             _ if !self.is_of_cluster(stored) => false,
             Some(running) if running.voters.contains(&stored.node) => true,
             // Only a leader knows for sure that the vote has gone to another node.
             Some(running) if running.term.is_some() => false,
-            _ => stored.has_vote(),
+            _ => !self.is_superseded(stored) && stored.has_vote(),
         }
     }
 
@@ -147,12 +183,14 @@ impl Search<'_> {
         let is_fit = |stored: &&StoredDirectory| {
             if self.config.join.is_empty() { self.stored.own.is_empty() } else { self.is_of_cluster(stored) }
         };
-        self.stored.adopted.iter().filter(is_fit).find_map(|stored| data_dir::claim_at(&stored.path).ok())
+        let adopted = self.stored.adopted.iter().filter(|stored| !self.is_superseded(stored));
+        adopted.filter(is_fit).find_map(|stored| data_dir::claim_at(&stored.path).ok())
     }
 
     async fn adopt(&mut self) -> Result<Option<Claim>, DataError> {
         // If these options have been in the cluster before, the other directories are those of other nodes here.
-        let is_known = self.stored.own.iter().any(|stored| self.is_of_cluster(stored) && !stored.is_in_use())
+        let is_usable = |stored: &StoredDirectory| !stored.is_in_use() && !self.is_superseded(stored);
+        let is_known = self.stored.own.iter().any(|stored| self.is_of_cluster(stored) && is_usable(stored))
             || self.stored.of_workers.iter().any(|stored| stored.has_recorded(&self.join) && !stored.is_in_use());
         if is_known {
             return Ok(None);
@@ -168,6 +206,7 @@ impl Search<'_> {
         let mut listed: Vec<&StoredDirectory> = self.stored.of_other_ports.iter().collect();
         listed.retain(|stored| running.voters.contains(&stored.node) || running.learners.contains(&stored.node));
         listed.retain(|stored| running.owns(&stored.path) && !running.members.contains(&stored.node));
+        listed.retain(|stored| running.voters.contains(&stored.node) || !self.is_superseded(stored));
         // A scheduler that shares its machine with this node needs its directory itself.
         listed.retain(|stored| self.config.role == NodeRole::Scheduler || !is_scheduler(stored));
         listed.sort_by_key(|stored| !running.voters.contains(&stored.node));
@@ -234,7 +273,14 @@ impl Search<'_> {
     }
 
     async fn claim_by_options(&self) -> Result<Claim, DataError> {
-        let claimed = data_dir::claim_with_retry(self.directory, Some(self.label), self.running.as_ref()).await;
+        let (running, has_join) = (self.running.as_ref(), !self.config.join.is_empty());
+        let claimed = data_dir::claim_with_retry(self.directory, Some(self.label), running, has_join).await;
+        // The mark is about a state that an operator has deleted.
+        if let Ok(claimed) = &claimed
+            && !data_dir::has_state(&claimed.path)
+        {
+            superseded::unmark(&claimed.path);
+        }
         if self.config.role != NodeRole::Joining || self.config.join.is_empty() {
             return claimed.map(Claim::Other);
         }
@@ -260,7 +306,7 @@ impl Search<'_> {
         };
         let known_peers = resumed.map(|path| peers::read(path)).unwrap_or_default();
         let is_relevant = |stored: &&StoredDirectory| {
-            let is_of_these_options = self.running.is_none() && has_default_path(self.directory, &stored.path);
+            let is_of_these_options = self.running.is_none() && self.directory.is_default_on_any_host(&stored.path);
             let is_of_another_node = || known_peers.iter().any(|peer| peer.node == stored.node) || !stored.has_vote();
             (self.config.join.is_empty() || is_of_these_options || self.is_of_cluster(stored))
                 && (resumed.is_none() || !is_of_another_node())
@@ -271,7 +317,10 @@ impl Search<'_> {
         });
         let of_other_ports = self.stored.of_other_ports.iter().filter(is_relevant);
         let of_other_ports = of_other_ports.map(|stored| (stored, "was for another --listen or --join:".to_owned()));
-        for (stored, reason) in of_other_hosts.chain(of_other_ports).take(NAMED_MAX) {
+        let own = self.stored.own.iter().chain(&self.stored.adopted);
+        let superseded = own.filter(|stored| self.running.is_none() && self.is_superseded(stored));
+        let superseded = superseded.map(|stored| (stored, "another cluster has superseded:".to_owned()));
+        for (stored, reason) in of_other_hosts.chain(of_other_ports).chain(superseded).take(NAMED_MAX) {
             let (path, option) = (stored.path.display(), data_dir_option(&stored.path));
             let text = format!("passed over the data directory {path}, which {reason} {option} resumes it");
             if resumed.is_none() { tracing::warn!("{text}") } else { tracing::info!("{text}") }
@@ -282,7 +331,10 @@ impl Search<'_> {
 /// `None` if another node uses the directory. Any other failure ends the node, which must not run without its vote.
 fn claim_vote(stored: &StoredDirectory) -> Result<Option<ClaimedDirectory>, DataError> {
     match data_dir::claim_at(&stored.path) {
-        Ok(claimed) => Ok(Some(claimed)),
+        Ok(claimed) => {
+            superseded::unmark(&claimed.path);
+            Ok(Some(claimed))
+        }
         Err(DataError::InUse(_)) => Ok(None),
         Err(_) if stored.is_in_use() => Ok(None),
         Err(error) => {
@@ -301,16 +353,8 @@ fn is_going_down(running: &RunningCluster, stored: &StoredDirectory) -> bool {
     running.members.contains(&stored.node) && running.away.iter().any(|voter| voter.node == stored.node)
 }
 
-/// True if these options would lead to `path` under another host name.
-fn has_default_path(default: &DataDir, path: &Path) -> bool {
-    match default {
-        DataDir::At(own) => own.to_string_lossy().starts_with(&format!("{}-", path.display())),
-        DataDir::FirstFree(parent) => path.starts_with(parent),
-    }
-}
-
 /// The option for this directory, as a shell takes it.
-fn data_dir_option(path: &Path) -> String {
+pub(super) fn data_dir_option(path: &Path) -> String {
     let path = path.display().to_string();
     if path.chars().all(|char| char.is_alphanumeric() || "/._-+".contains(char)) {
         format!("--data-dir {path}")

@@ -6,7 +6,7 @@
 //! 4. Entities move, while registered actors still answer them.
 //! 5. The registered actors finish, and those that the node has started stop.
 //! 6. The node's tells and answers are delivered.
-//! 7. A leader lets the entities of the other nodes finish their handlers, and hands over its vote.
+//! 7. A leader lets the entities of the other nodes finish their handlers, and hands over its vote and its leadership.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -74,5 +74,6 @@ impl Departure {
         #[cfg(feature = "entities")]
         self.entities.pause_before_new_leader().await;
         member.hand_over().await;
+        member.quorum.hand_over_leadership().await;
     }
 }

@@ -29,6 +29,7 @@ mod lost_peers;
 mod mesh_transport;
 mod missing_voters;
 mod node_secret;
+mod older_directories;
 mod profiler;
 mod quorum_member;
 mod readiness;

@@ -35,6 +35,7 @@ use super::leader_health::LeaderHealth;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
 use super::node_secret;
+use super::older_directories::OlderDirectories;
 use super::profiler::Profiler;
 use super::quorum_member::{LEADER_TIMEOUT, QuorumMember};
 use super::registry_actor::{Locations, Locator, RegistryActor};
@@ -118,6 +119,10 @@ impl Node {
         }
         if let Some(claimed) = &claimed {
             Box::pin(duplicates::check_join_addresses(claimed, &config)).await?;
+        }
+        // If the cluster answers already, this is done before anybody can see that the node has joined.
+        if let Some(older) = OlderDirectories::of(&config, &options) {
+            Box::pin(older.mark(Duration::ZERO)).await;
         }
         let served_store = ServedStore::new(store.clone());
         let start_mesh = |listen| {
@@ -343,6 +348,9 @@ impl Startup {
         self.watch_stop_conditions(stop);
         // These never end by themselves, so they start when nothing can fail any more.
         self.tasks.extend([spawn(snapshot_client.follow_voters()), spawn(snapshots.clone().delete_obsolete())]);
+        if let Some(older) = OlderDirectories::of(&self.config, &self.options) {
+            self.tasks.push(spawn(older.mark_for_each_cluster(self.leaders.clone())));
+        }
         // Workers are many, and run their tasks without commits.
         if self.quorum_member.is_none() && (self.config.role == NodeRole::Service || self.has_durable_types()) {
             self.tasks.push(spawn(handle.leader_health.clone().poll(self.mesh.clone(), self.leaders.clone())));

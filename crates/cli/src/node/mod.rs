@@ -14,6 +14,7 @@ pub(crate) mod resume_message;
 pub(crate) mod run_loop;
 pub(crate) mod serve;
 pub(crate) mod service_manager;
+mod skipped_directory;
 #[cfg(target_os = "linux")]
 pub(crate) mod startup_pages;
 #[cfg_attr(not(feature = "traces"), path = "no_traces.rs")]

@@ -25,6 +25,7 @@ use crate::node::devices::{self, DeviceOptions};
 use crate::node::memory::MemoryOptions;
 use crate::node::ports::PortRange;
 use crate::node::run_loop::{ExitReason, RunOptions, SchedulerFileUse, TimeLimits, serve_until_stopped};
+use crate::node::skipped_directory;
 use crate::node::traces::TraceOptions;
 use crate::output::print::eprint_line;
 use crate::process::runtime::block_on;
@@ -162,7 +163,15 @@ pub(crate) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
     // machine and to one cluster.
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
-        mesh = mesh.default_data_dir_of(scheduler_file.as_ref().map(|file| cluster_label(file.path())));
+        let label = scheduler_file.as_ref().map(|file| cluster_label(file.path()));
+        let is_first_node = config.join.is_empty() && !matches!(scheduler_file, Some(SchedulerFileUse::Join(_)));
+        if let Some(default) = config.data_dir.as_ref().filter(|_| is_first_node) {
+            skipped_directory::check(default, label.clone())?;
+        }
+        mesh = mesh.default_data_dir_of(label);
+    }
+    if let Some(state_directory) = state_directory() {
+        mesh = mesh.supersede_directories_in(state_directory);
     }
     if options.bootstraps_together(&file) && config.role.may_lead() {
         mesh = mesh.bootstrap_together();
@@ -360,15 +369,20 @@ fn default_data_dir(listen: &[Multiaddr]) -> Option<DataDir> {
         Protocol::Tcp(port) if port > 0 => Some(port),
         _ => None,
     });
-    let dir = std::env::var_os("XDG_STATE_HOME")
-        .filter(|dir| !dir.is_empty())
-        .map(PathBuf::from)
-        .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
-    let dir = dir.join("starling");
+    let dir = state_directory()?;
     Some(match port {
         Some(port) => DataDir::At(dir.join(format!("node-{port}"))),
         None => DataDir::FirstFree(dir.join("joined")),
     })
+}
+
+/// The parent of the user's default data directories.
+fn state_directory() -> Option<PathBuf> {
+    let dir = std::env::var_os("XDG_STATE_HOME")
+        .filter(|dir| !dir.is_empty())
+        .map(PathBuf::from)
+        .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
+    Some(dir.join("starling"))
 }
 
 /// The settings of the scheduler's record. A size limit alone does not turn recording on.
