@@ -28,9 +28,9 @@ use crate::routing::sending::DEFAULT_TIMEOUT;
 /// The address of an actor of type `A`, on this node or another. It is cheap to clone. It can be part of a message or
 /// an argument of a task; there it belongs to the node that receives it.
 ///
-/// An actor gets the messages of one sender in the order in which they were sent, whatever their types. One node can
-/// have at most 4,096 unhandled messages to one actor, and 64 MiB if that is on another node. An address that was found by name follows the name to its next
-/// holder.
+/// An actor gets the messages of one sender in the order in which they were sent, whatever their types, and also while it
+/// moves to another node. One node can have at most 4,096 unhandled messages to one actor, and 64 MiB if that is on another
+/// node. An address that was found by name follows the name to its next holder.
 ///
 /// ```no_run
 /// # use actix::{Actor, Context, Handler, Message};
@@ -141,7 +141,8 @@ impl<A: Actor> RemoteAddr<A> {
         if self.address.current_route(Purpose::Ask).is_err() {
             return Err(message);
         }
-        let answer = self.address.ask_once(&mut message, find_enqueue::<A, M>, None).await;
+        let Ok(order) = self.address.send_order() else { return Err(message) };
+        let answer = self.address.ask_once(&mut message, find_enqueue::<A, M>, None, &mut order.begin_call()).await;
         answer.map_err(|_| message)
     }
 
@@ -167,9 +168,9 @@ impl<A: Actor> RemoteAddr<A> {
     /// starts a lookup, so that later calls reach a holder on another node.
     ///
     /// # Errors
-    /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full,
-    /// [`RemoteError::Undelivered`] that earlier messages were lost, [`RemoteError::Stopped`] that the actor has
-    /// stopped. Any other error says why the message cannot be queued.
+    /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full, or that calls which
+    /// have waited for a move are still queued. [`RemoteError::Undelivered`] means that earlier messages were lost, and
+    /// [`RemoteError::Stopped`] that the actor has stopped. Any other error says why the message cannot be queued.
     pub fn do_send<M: RemoteMessage>(&self, message: M) -> Result<(), Refused<M>>
     where
         A: Accepts<M>,

@@ -16,6 +16,7 @@ decoder!(frames, "nodes", {
         ToHost::Bind { actor: 1 },
         ToHost::Tell { target, message, payload },
         ToHost::Ask { target, message, ask, payload },
+        ToHost::Unbind { target },
         ToHost::StoreSnapshot { ask, name, version: Version::default(), state: payload },
     ];
     let why = NoReply::UnknownMessage { known: vec![1, 2] };

@@ -20,7 +20,7 @@ use crate::error::RemoteError;
 use crate::flow::tells::LostTells;
 use crate::protocol::message::MessageDef;
 use crate::protocol::message_type::MessageType;
-use crate::protocol::wire::{NoReply, ToHost, WINDOW};
+use crate::protocol::wire::{NoReply, TARGETS_MAX, ToHost, WINDOW};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -146,6 +146,7 @@ async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnecte
         item(&ToHost::Tell { target: 9, message: 0, payload: &[1] }),
         item(&ToHost::Tell { target: 0, message: 9, payload: &[1] }),
         item(&ToHost::Watch { target: 4_000_000_000 }),
+        [item(&ToHost::Unbind { target: 0 }), tell.clone()].concat(),
         item(&ToHost::Layout { layout: &vec![0; crate::protocol::layout::LAYOUT_BYTES_MAX + 1] }),
         item(&ToHost::Group { ask: 0, name: &"x".repeat(1000) }),
         // All of these arrive before the actor handles the first one, since it runs on the same thread.
@@ -158,6 +159,42 @@ async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnecte
         timeout(TEST_TIMEOUT, closed).await.expect("the link is closed");
     }
     assert_eq!(addr.send(Ping(7)).await, Ok(7));
+}
+
+#[actix::test]
+async fn a_host_forgets_the_targets_of_dropped_addresses_although_their_link_stays() {
+    let (mesh, host_actors) = node(None).await;
+    let (_other, actors) = node(Some(&mesh)).await;
+    for name in ["lobby", "room"] {
+        host_actors.register(name, Echo.start()).await.unwrap();
+    }
+    let lobby = actors.lookup::<Echo>("lobby").await.unwrap();
+    lobby.send(Ping(0)).await.unwrap();
+    for number in 0..100 {
+        let room = actors.lookup::<Echo>("room").await.unwrap();
+        // A tell also makes the host watch the actor.
+        room.tell(Ping(number)).await.unwrap();
+        room.flush().await.unwrap();
+        assert_eq!(room.send(Ping(number)).await, Ok(number));
+    }
+    let bound = host_actors.named("room").unwrap().links().len();
+    assert!(bound <= 2, "{bound} targets are bound");
+    assert_eq!(lobby.send(Ping(7)).await, Ok(7));
+}
+
+#[actix::test]
+async fn more_actors_than_a_link_can_bind_at_a_time_use_it_in_turn() {
+    let (mesh, host_actors) = node(None).await;
+    let (_other, actors) = node(Some(&mesh)).await;
+    host_actors.register("echo", Echo.start()).await.unwrap();
+    let echo = actors.lookup::<Echo>("echo").await.unwrap();
+    echo.send(Ping(0)).await.unwrap();
+    let peer = actors.peer(echo.node());
+    for actor in 0..=TARGETS_MAX as u64 {
+        drop(peer.target(actor).unwrap());
+    }
+    assert_eq!(echo.send(Ping(7)).await, Ok(7));
+    assert!(peer.is_usable());
 }
 
 #[actix::test]

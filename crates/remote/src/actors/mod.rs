@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::deadlock::waits::Waits;
 use crate::error::RemoteError;
+use crate::flow::send_order::{SendOrder, SendOrders};
 use crate::flow::send_queue::SendQueue;
 use crate::hosting::hosted::HostedActor;
 use crate::hosting::snapshots::Snapshots;
@@ -67,6 +68,7 @@ struct ActorsShared {
     table: ActorTable,
     waits: Waits,
     snapshots: Snapshots,
+    send_orders: SendOrders,
     peers: Mutex<HashMap<NodeId, Weak<RemotePeer>>>,
     /// The queues of the links that other nodes have opened.
     reply_queues: Mutex<Vec<Weak<SendQueue>>>,
@@ -122,6 +124,7 @@ impl Actors {
             runtime: Handle::current(),
             waits: Actors::create_waits(shared.clone()),
             snapshots: Snapshots::default(),
+            send_orders: SendOrders::default(),
             peers: Mutex::default(),
             reply_queues: Mutex::default(),
             directory: OnceLock::new(),
@@ -313,6 +316,14 @@ impl Actors {
 
     pub(crate) fn snapshots(&self) -> &Snapshots {
         &self.shared.snapshots
+    }
+
+    /// The order of this node's calls through an address. All addresses with the same name share it.
+    pub(crate) fn send_order(&self, name: Option<&str>) -> Arc<SendOrder> {
+        match name {
+            Some(name) => self.shared.send_orders.of_name(name, self.runtime()),
+            None => SendOrder::new(self.runtime()),
+        }
     }
 
     pub(crate) fn add_reply_queue(&self, queue: &Arc<SendQueue>) {

@@ -3,12 +3,13 @@
 //! Frames are untrusted input. A malformed frame, an unknown number, or more messages than the window allows closes the
 //! link.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture};
 use futures::stream::FuturesUnordered;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
@@ -59,7 +60,8 @@ struct ServedTarget {
     /// For each message type, its handling by this actor, or the versions that the actor knows instead. `None` until it
     /// is looked up.
     dispatch: Vec<Option<Result<Dispatch, Vec<u32>>>>,
-    is_watched: bool,
+    /// Ends the watch of the actor's end, if there is one.
+    watch: Option<AbortHandle>,
     /// The number of messages that may be unhandled. Each barrier adds one.
     window: u32,
     /// Has a permit for each further barrier that may wait in the mailbox.
@@ -90,7 +92,8 @@ async fn serve_link(link: Link, actors: Actors) {
         message_types: Vec::new(),
         layouts_bytes: 0,
         trace: None,
-        targets: Vec::new(),
+        targets: BTreeMap::new(),
+        next_target: 0,
         new_watches: Vec::new(),
     };
     let mut watches = FuturesUnordered::new();
@@ -103,11 +106,12 @@ async fn serve_link(link: Link, actors: Actors) {
                 if let Err(error) = served.handle_frame(peer, &frame) {
                     break Err(error);
                 }
-                for (flow, end) in served.new_watches.drain(..) {
-                    watches.push(async move { (flow, wait_for_end(end).await) });
+                for (flow, end, registration) in served.new_watches.drain(..) {
+                    watches.push(Abortable::new(async move { (flow, wait_for_end(end).await) }, registration));
                 }
             }
-            Some((flow, reason)) = watches.next(), if !watches.is_empty() => {
+            Some(ended) = watches.next(), if !watches.is_empty() => {
+                let Ok((flow, reason)) = ended else { continue };
                 flow.send_credit();
                 let item = ToSender::Ended { target: flow.target, reason };
                 if send_queue.queue_now(&item).is_err() {
@@ -121,7 +125,7 @@ async fn serve_link(link: Link, actors: Actors) {
         rx.account().report(Offence::Refused, &format_args!("closing its actor link: {error}"));
     }
     send_queue.close();
-    served.targets.iter().for_each(|target| target.flow.close_gate());
+    served.targets.values().for_each(|target| target.flow.close_gate());
 }
 
 struct ServedLink {
@@ -132,9 +136,11 @@ struct ServedLink {
     layouts_bytes: usize,
     /// The trace context of the next message.
     trace: Option<Trace>,
-    targets: Vec<ServedTarget>,
+    /// The bound targets, by their numbers.
+    targets: BTreeMap<u32, ServedTarget>,
+    next_target: u32,
     /// Targets whose end [`serve_link`] is to watch from now on.
-    new_watches: Vec<(Arc<LinkFlow>, EndWatch)>,
+    new_watches: Vec<(Arc<LinkFlow>, EndWatch, AbortRegistration)>,
 }
 
 impl ServedLink {
@@ -169,27 +175,8 @@ impl ServedLink {
             }
             ToHost::Trace(ids) => self.trace = Some(Trace::received(ids.into())),
             ToHost::FullTrace(context) => self.trace = Some(Trace::received(context)),
-            ToHost::Bind { actor } => {
-                if self.targets.len() >= TARGETS_MAX {
-                    return Err(ProtocolError::TooManyIds);
-                }
-                let hosted = self.actors.hosted(actor);
-                let status = hosted.as_ref().map_or_else(Arc::default, |hosted| hosted.status.clone());
-                let flow = Arc::new(LinkFlow::new(peer, self.targets.len() as u32, status, self.send_queue.clone()));
-                if let Some(hosted) = &hosted {
-                    hosted.add_link(&flow);
-                }
-                self.targets.push(ServedTarget {
-                    actor,
-                    hosted: hosted.as_ref().map_or_else(Weak::new, Arc::downgrade),
-                    tells: TellBatch::new(flow.clone()),
-                    flow,
-                    dispatch: Vec::new(),
-                    is_watched: false,
-                    window: WINDOW,
-                    barriers: Arc::new(Semaphore::new(BARRIERS_MAX)),
-                });
-            }
+            ToHost::Bind { actor } => self.bind(peer, actor)?,
+            ToHost::Unbind { target } => self.unbind(target)?,
             ToHost::Tell { target, message, payload } => {
                 let trace = self.trace.take();
                 let (target, handler) = self.find(target, message, payload)?;
@@ -226,12 +213,12 @@ impl ServedLink {
                 }
             }
             ToHost::Mark { target, ask } => {
-                let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
+                let target = self.targets.get_mut(&target).ok_or(ProtocolError::UnknownId)?;
                 target.count_arrival(&target.flow.flush_markers)?;
                 target.flush(Reply::new(ask, self.send_queue.clone(), None));
             }
             ToHost::Barrier { target, ask } => {
-                let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
+                let target = self.targets.get_mut(&target).ok_or(ProtocolError::UnknownId)?;
                 let permit = target.barriers.clone().try_acquire_owned().map_err(|_| ProtocolError::WindowExceeded)?;
                 target.window = target.window.saturating_add(1);
                 // Dropping the reply answers.
@@ -242,9 +229,12 @@ impl ServedLink {
             }
             ToHost::Waits { ask } => Reply::new(ask, self.send_queue.clone(), None).send(&self.actors.report_waits()),
             ToHost::Watch { target } => {
-                let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
-                if !std::mem::replace(&mut target.is_watched, true) {
-                    self.new_watches.push((target.flow.clone(), self.actors.table().watch_end(target.actor)));
+                let target = self.targets.get_mut(&target).ok_or(ProtocolError::UnknownId)?;
+                if target.watch.is_none() {
+                    let (watch, registration) = AbortHandle::new_pair();
+                    target.watch = Some(watch);
+                    let end = self.actors.table().watch_end(target.actor);
+                    self.new_watches.push((target.flow.clone(), end, registration));
                 }
             }
             ToHost::WhoIs { ask, name } => {
@@ -258,7 +248,12 @@ impl ServedLink {
                 Reply::new(ask, self.send_queue.clone(), None).send(&claimant.map(|hosted| hosted.claim()));
             }
             ToHost::Closed { target } => {
-                self.targets.get(target as usize).ok_or(ProtocolError::UnknownId)?.flow.close_gate();
+                match self.targets.get(&target) {
+                    Some(target) => target.flow.close_gate(),
+                    // The sender has unbound the target before it heard of the drain.
+                    None if target < self.next_target => {}
+                    None => return Err(ProtocolError::UnknownId),
+                }
             }
             ToHost::Group { ask, name } => {
                 check_name(name)?;
@@ -284,6 +279,43 @@ impl ServedLink {
         Ok(())
     }
 
+    fn bind(&mut self, peer: NodeId, actor: ActorId) -> Result<(), ProtocolError> {
+        let number = self.next_target;
+        if self.targets.len() >= TARGETS_MAX || number == u32::MAX {
+            return Err(ProtocolError::TooManyIds);
+        }
+        self.next_target += 1;
+        let hosted = self.actors.hosted(actor);
+        let status = hosted.as_ref().map_or_else(Arc::default, |hosted| hosted.status.clone());
+        let flow = Arc::new(LinkFlow::new(peer, number, status, self.send_queue.clone()));
+        if let Some(hosted) = &hosted {
+            hosted.add_link(&flow);
+        }
+        let target = ServedTarget {
+            actor,
+            hosted: hosted.as_ref().map_or_else(Weak::new, Arc::downgrade),
+            tells: TellBatch::new(flow.clone()),
+            flow,
+            dispatch: Vec::new(),
+            watch: None,
+            window: WINDOW,
+            barriers: Arc::new(Semaphore::new(BARRIERS_MAX)),
+        };
+        self.targets.insert(number, target);
+        Ok(())
+    }
+
+    /// The target's messages that are in the mailbox are still handled.
+    fn unbind(&mut self, number: u32) -> Result<(), ProtocolError> {
+        let target = self.targets.remove(&number).ok_or(ProtocolError::UnknownId)?;
+        // A drain must not wait for this sender's confirmation.
+        target.flow.close_gate();
+        if let Some(watch) = &target.watch {
+            watch.abort();
+        }
+        Ok(())
+    }
+
     /// The actor to which the other side may send under this name.
     fn holder(&self, name: &str) -> Option<Arc<HostedActor>> {
         self.actors.named(name).filter(|hosted| !hosted.drain.has_begun())
@@ -299,8 +331,10 @@ impl ServedLink {
     ) -> Result<(&ServedTarget, Result<(Arc<HostedActor>, &'static Handling), NoReply>), ProtocolError> {
         let index = message as usize;
         let message_type = self.message_types.get(index).ok_or(ProtocolError::UnknownId)?;
-        let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
+        let target = self.targets.get_mut(&target).ok_or(ProtocolError::UnknownId)?;
         let Some(hosted) = target.hosted().filter(|_| !target.flow.is_gated()) else {
+            // If a suspended actor resumes, later messages must not overtake this one.
+            target.flow.close_gate();
             return Ok((target, Err(NoReply::NoActor)));
         };
         if target.dispatch.len() <= index {

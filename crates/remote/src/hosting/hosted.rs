@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use starling_core::directory::{HeldName, Incarnation};
 use starling_core::ids::NodeId;
 use tokio::sync::oneshot;
-use tokio::task::coop::consume_budget;
 
 use crate::deadlock::graph::WaitKind;
 use crate::deadlock::waits::Waits;
@@ -137,8 +136,6 @@ impl HostedActor {
     /// Waits until a sender on this node may queue a message. If the handlers that hold the window wait for the sender,
     /// as the actor's own may, it waits only for the messages in the mailbox.
     pub(crate) async fn acquire(&self, waits: &Waits) {
-        // A loop of tells must yield now and then.
-        consume_budget().await;
         if !self.local.try_acquire() {
             // The box keeps the future of each message small.
             Box::pin(self.wait_for_permit(waits)).await;

@@ -4,7 +4,6 @@
 //! messages are reported as lost, and the next use of an address opens a new link.
 
 use std::any::TypeId;
-use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -16,10 +15,10 @@ use serde::de::DeserializeOwned;
 use slab::Slab;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
+use starling_core::protocol::V16;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::deadlock::graph::WaitKind;
@@ -27,14 +26,13 @@ use crate::deadlock::waits::Waits;
 use crate::flow::byte_window::ByteWindow;
 use crate::flow::send_queue::{Closed, SendQueue};
 use crate::flow::tells::LostTells;
+use crate::links::bindings::Bindings;
 use crate::links::busy_poll::ReplyPoller;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::layout::LAYOUT_BYTES_MAX;
 use crate::protocol::message::MessageDef;
 use crate::protocol::message_type::MessageType;
-use crate::protocol::wire::{
-    ActorId, ActorInfo, BARRIERS_MAX, LINK_TERMS, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW,
-};
+use crate::protocol::wire::{ActorId, ActorInfo, BARRIERS_MAX, LINK_TERMS, NoReply, ToHost, ToSender, WINDOW};
 
 /// The longest time that the first tell to an actor waits for its node to confirm that it takes messages.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,14 +51,13 @@ pub(crate) struct RemotePeer {
     /// True if the link was ever open. If not, no message has left this node.
     was_open: AtomicBool,
     send_queue: Arc<SendQueue>,
+    bindings: Bindings<RemoteTarget>,
     state: Mutex<RemotePeerState>,
 }
 
 struct RemotePeerState {
     /// The message types that the other side knows, by their numbers.
     message_types: Vec<TypeId>,
-    targets: Vec<Weak<RemoteTarget>>,
-    by_actor: HashMap<ActorId, Weak<RemoteTarget>>,
     requests: Slab<PendingRequest>,
     /// The reason why the link is closed. `None` while it is open.
     lost: Option<Arc<str>>,
@@ -103,8 +100,6 @@ pub(crate) struct RemoteTarget {
     is_gone: AtomicBool,
     /// Set once the actor [drains](crate::hosting::draining), to whether it moves to another node.
     closing: OnceLock<bool>,
-    /// True once [`RemoteTarget::confirm`] was called.
-    needs_confirmation: AtomicBool,
     confirmed: OnceCell<()>,
     /// Set once a watched actor has ended.
     end: watch::Sender<Option<EndReason>>,
@@ -147,21 +142,17 @@ impl LinkLost {
 impl RemotePeer {
     /// Creates a peer. A new task on the current runtime opens its link.
     pub(crate) fn open(mesh: Mesh, node: NodeId, hello: Bytes) -> Arc<RemotePeer> {
-        let state = RemotePeerState {
-            message_types: Vec::new(),
-            targets: Vec::new(),
-            by_actor: HashMap::new(),
-            requests: Slab::new(),
-            lost: None,
-        };
+        let state = RemotePeerState { message_types: Vec::new(), requests: Slab::new(), lost: None };
+        let send_queue = Arc::new(SendQueue::new());
         let peer = Arc::new(RemotePeer {
             node,
             poller: ReplyPoller::default(),
             was_open: AtomicBool::new(false),
-            send_queue: Arc::new(SendQueue::new()),
+            send_queue: send_queue.clone(),
+            bindings: Bindings::new(send_queue.clone()),
             state: Mutex::new(state),
         });
-        let (weak, send_queue) = (Arc::downgrade(&peer), peer.send_queue.clone());
+        let weak = Arc::downgrade(&peer);
         tokio::spawn(async move {
             let opened = mesh.open_link_on(node, hello, LINK_TERMS).await;
             // The link ends when the mesh does, so this task must not keep the mesh alive.
@@ -170,6 +161,9 @@ impl RemotePeer {
                 Ok(link) => {
                     if let Some(peer) = weak.upgrade() {
                         peer.was_open.store(true, Ordering::Release);
+                        if link.protocol() >= V16 {
+                            peer.bindings.enable_unbinding();
+                        }
                     }
                     let mut reading = pin!(read(link.rx, &weak));
                     let is_still_reading = tokio::select! {
@@ -198,8 +192,7 @@ impl RemotePeer {
 
     /// Returns whether new addresses can use this link.
     pub(crate) fn is_usable(&self) -> bool {
-        let state = self.lock();
-        state.lost.is_none() && state.targets.len() < TARGETS_MAX
+        self.lock().lost.is_none() && self.bindings.has_room()
     }
 
     /// Returns whether the node may have received any of the queued messages.
@@ -211,20 +204,15 @@ impl RemotePeer {
         self.lock().lost.clone().map(LinkLost)
     }
 
-    fn targets(&self) -> Vec<Arc<RemoteTarget>> {
-        self.lock().targets.iter().filter_map(Weak::upgrade).collect()
-    }
-
     pub(crate) fn has_unconfirmed_tells(&self) -> bool {
-        self.targets().iter().any(|target| target.has_unconfirmed_tells())
+        self.bindings.all().iter().any(|target| target.has_unconfirmed_tells())
     }
 
     fn fail_pending(&self, reason: Arc<str>) {
         let mut state = self.lock();
         state.lost = Some(reason);
         let requests = std::mem::take(&mut state.requests);
-        let targets: Vec<_> = std::mem::take(&mut state.targets).iter().filter_map(Weak::upgrade).collect();
-        state.by_actor.clear();
+        let targets = self.bindings.all();
         // Whoever sees that the link is lost also sees its lost tells.
         for target in &targets {
             target.add_lost_tells(target.unconfirmed.swap(0, Ordering::AcqRel), NoReply::Stopped);
@@ -239,18 +227,17 @@ impl RemotePeer {
 
     /// The actor with this id on the other side.
     pub(crate) fn target(self: &Arc<RemotePeer>, actor: ActorId) -> Result<Arc<RemoteTarget>, LinkLost> {
-        let mut state = self.lock();
+        let state = self.lock();
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
-        let existing = state.by_actor.get(&actor).and_then(Weak::upgrade);
         // An actor that was reported as gone may have been only suspended, while its name was in doubt.
-        if let Some(target) = existing.filter(|target| !target.is_gone()) {
+        if let Some(target) = self.bindings.by_actor(actor).filter(|target| !target.is_gone()) {
             return Ok(target);
         }
-        let target = Arc::new(RemoteTarget {
+        Ok(self.bindings.bind(actor, |index| RemoteTarget {
             peer: self.clone(),
-            index: state.targets.len() as u32,
+            index,
             actor,
             window: Semaphore::new(WINDOW as usize),
             excess: AtomicU64::new(0),
@@ -263,15 +250,9 @@ impl RemotePeer {
             is_watched: AtomicBool::new(false),
             is_gone: AtomicBool::new(false),
             closing: OnceLock::new(),
-            needs_confirmation: AtomicBool::new(false),
             confirmed: OnceCell::new(),
             end: watch::Sender::new(None),
-        });
-        state.targets.push(Arc::downgrade(&target));
-        state.by_actor.insert(actor, Arc::downgrade(&target));
-        // Whoever closes a link reports it.
-        let _ = self.send_queue.queue(&ToHost::Bind { actor });
-        Ok(target)
+        }))
     }
 
     /// Waits until the link has capacity for more messages.
@@ -350,12 +331,12 @@ impl RemotePeer {
                 ToSender::Reply { ask, payload } => self.complete_request(ask, Ok(frame.slice_ref(payload))),
                 ToSender::NoReply { ask, why } => self.complete_request(ask, Err(why)),
                 ToSender::Credit { target, messages } => {
-                    if let Some(target) = self.target_by_number(target) {
+                    if let Some(target) = self.bindings.by_number(target) {
                         target.settle(messages);
                     }
                 }
                 ToSender::Undelivered { target, messages, why } => {
-                    if let Some(target) = self.target_by_number(target) {
+                    if let Some(target) = self.bindings.by_number(target) {
                         let lost = target.settle(messages);
                         target.add_lost_tells(lost, why);
                     }
@@ -364,7 +345,7 @@ impl RemotePeer {
                 ToSender::Ended { target, reason } => self.end_target(target, reason),
                 ToSender::Closing { target, is_moving } => self.close_target(target, is_moving),
                 ToSender::SettledBytes { target, bytes } => {
-                    if let Some(target) = self.target_by_number(target) {
+                    if let Some(target) = self.bindings.by_number(target) {
                         target.bytes.release(bytes);
                     }
                 }
@@ -375,8 +356,8 @@ impl RemotePeer {
 
     fn close_target(&self, index: u32, is_moving: bool) {
         // Tells are queued under this lock, so none follows the answer.
-        let state = self.lock();
-        if let Some(target) = state.targets.get(index as usize).and_then(Weak::upgrade) {
+        let _state = self.lock();
+        if let Some(target) = self.bindings.by_number(index) {
             target.closing.get_or_init(|| is_moving);
             target.is_gone.store(true, Ordering::Release);
         }
@@ -385,14 +366,10 @@ impl RemotePeer {
     }
 
     fn end_target(&self, index: u32, reason: EndReason) {
-        if let Some(target) = self.target_by_number(index) {
+        if let Some(target) = self.bindings.by_number(index) {
             target.is_gone.store(true, Ordering::Release);
             target.end.send_replace(Some(reason));
         }
-    }
-
-    fn target_by_number(&self, index: u32) -> Option<Arc<RemoteTarget>> {
-        self.lock().targets.get(index as usize)?.upgrade()
     }
 
     fn complete_request(&self, ask: u32, answer: ReplyResult) {
@@ -438,6 +415,12 @@ async fn read(mut frames: LinkReceiver, peer: &Weak<RemotePeer>) {
     }
 }
 
+impl Drop for RemoteTarget {
+    fn drop(&mut self) {
+        self.peer.bindings.remove(self.index, self.actor);
+    }
+}
+
 impl RemoteTarget {
     pub(crate) fn peer(&self) -> &Arc<RemotePeer> {
         &self.peer
@@ -459,7 +442,6 @@ impl RemoteTarget {
     /// Asks the actor's node once whether it still takes messages under its name, and marks it as gone if not. The
     /// directory goes on naming an actor that drains, and a tell to that would be lost.
     pub(crate) async fn confirm(&self, runtime: &Handle, name: &str) {
-        self.needs_confirmation.store(true, Ordering::Release);
         let ask = async || {
             let holder = self.peer.request::<Option<ActorInfo>>(|ask| ToHost::WhoIs { ask, name });
             let holder = {
@@ -478,11 +460,6 @@ impl RemoteTarget {
         self.confirmed.initialized()
     }
 
-    /// Returns whether a tell waits for the confirmation. Later messages must not overtake it.
-    pub(crate) fn is_confirming(&self) -> bool {
-        self.needs_confirmation.load(Ordering::Acquire) && !self.is_confirmed()
-    }
-
     /// Waits until the byte window admits a message. If the handlers that fill it wait for the caller, only the number of
     /// messages is bounded.
     pub(crate) async fn wait_for_room(&self, waits: &Waits, payload: &[u8]) {
@@ -498,8 +475,6 @@ impl RemoteTarget {
     /// Waits for a permit of the window. If the handlers that hold it wait for the caller, it waits only for the messages
     /// in the mailbox. `None` if the link is closed.
     pub(crate) async fn acquire(&self, waits: &Waits) -> Option<Permit<'_>> {
-        // A loop of tells must yield now and then.
-        consume_budget().await;
         match self.window.try_acquire() {
             Ok(permit) => permit.forget(),
             // The box keeps the future of each message small.

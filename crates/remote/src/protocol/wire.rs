@@ -22,7 +22,7 @@ pub(crate) const WINDOW: u32 = 4096;
 pub(crate) const CREDIT_BATCH: u32 = 512;
 /// The largest number of unanswered barriers from one node to one actor on another.
 pub(crate) const BARRIERS_MAX: usize = 1024;
-/// The largest number of actors that one link leads to.
+/// The largest number of actors that are bound on one link at a time.
 pub(crate) const TARGETS_MAX: usize = 65_536;
 /// The largest number of message types on one link.
 pub(crate) const MESSAGES_MAX: usize = 4_096;
@@ -92,6 +92,8 @@ pub(crate) enum ToHost<'a> {
     Closed { target: u32 },
     /// As [`ToHost::Trace`], with flags and a `tracestate`.
     FullTrace(W3cContext),
+    /// Says that no further message to this number follows, and that no report about it is needed. Since protocol 16.
+    Unbind { target: u32 },
 }
 
 /// How far an actor has got with its name.

@@ -1,4 +1,6 @@
-//! What all addresses have in common: `route` knows where an actor is, and `sending` sends to it.
+//! What all addresses have in common: `route` knows where an actor is, `turns` lets calls wait for earlier ones, and
+//! `sending` sends to the actor.
 
 pub(crate) mod route;
 pub(crate) mod sending;
+mod turns;

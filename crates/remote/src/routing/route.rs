@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use crate::actors::Actors;
 use crate::deadlock::graph::{Origin, WaitKind};
 use crate::error::RemoteError;
+use crate::flow::send_order::{Place, SendOrder};
 use crate::flow::tells::{LostTells, TellBatch};
 use crate::hosting::hosted::HostedActor;
 use crate::hosting::local_flow::LocalFlow;
@@ -40,6 +41,8 @@ pub(crate) struct Address {
     pub(crate) is_on_demand: bool,
     /// The node that sends. Unset in an address that was decoded outside of a message or task.
     actors: OnceLock<Actors>,
+    /// Set by the first call.
+    order: OnceLock<Arc<SendOrder>>,
     /// Set by the first tell.
     lost: OnceLock<Arc<LostTells>>,
     /// True during a lookup in the background, and the pause after it.
@@ -68,6 +71,15 @@ enum CachedRoute {
 pub(crate) enum Route {
     Local(Arc<HostedActor>),
     Remote(Arc<RemoteTarget>),
+}
+
+impl Route {
+    pub(crate) fn actor(&self) -> ActorId {
+        match self {
+            Route::Local(hosted) => hosted.id,
+            Route::Remote(target) => target.location().1,
+        }
+    }
 }
 
 /// What a route is needed for.
@@ -127,6 +139,7 @@ impl Address {
             actor_type,
             is_on_demand: false,
             actors: actors.map_or_else(OnceLock::new, OnceLock::from),
+            order: OnceLock::new(),
             lost: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
             state: Mutex::new(AddressState { location: (node, actor), route, local_tells: None, told_targets: vec![] }),
@@ -154,13 +167,21 @@ impl Address {
         Ok(self.actors.get_or_init(|| current))
     }
 
+    pub(crate) fn send_order(&self) -> Result<&Arc<SendOrder>, RemoteError> {
+        if let Some(order) = self.order.get() {
+            return Ok(order);
+        }
+        let actors = self.actors()?;
+        Ok(self.order.get_or_init(|| actors.send_order(self.name.as_deref())))
+    }
+
     /// The route to the actor. If a named actor is gone, the route to the name's next holder. Lost tells are reported
     /// before any other error.
-    pub(crate) async fn route(&self, purpose: Purpose) -> Result<Route, RemoteError> {
+    pub(super) async fn route(&self, purpose: Purpose, place: &mut Place<'_>) -> Result<Route, RemoteError> {
         let mut route = self.current_route(purpose);
         if let Some(name) = self.name_to_resolve(&route) {
             self.check_lost_tells()?;
-            Box::pin(self.resolve_name(name)).await?;
+            place.keep_during_rerouting(Box::pin(self.resolve_name(name))).await?;
             route = self.current_route(purpose);
         }
         self.check_lost_tells()?;
@@ -205,7 +226,7 @@ impl Address {
         });
     }
 
-    async fn resolve_name(&self, name: &str) -> Result<(), RemoteError> {
+    pub(super) async fn resolve_name(&self, name: &str) -> Result<(), RemoteError> {
         let holder = self.actors()?.find(name).await?;
         self.move_to(name, (holder.node, holder.actor), &holder.type_name)
     }

@@ -2,18 +2,21 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_codec::Names;
 use starling_context::Trace;
 use tokio::sync::{TryAcquireError, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, timeout_at};
 
 use crate::actors::scope;
 use crate::deadlock::graph::WaitKind;
 use crate::error::{Refused, RemoteError};
 use crate::flow::deadline::deadline_after;
+use crate::flow::send_order::Place;
 use crate::hosting::hosted::HostedActor;
 use crate::links::peer::{LinkLost, NotSent, RemoteTarget, ReplyResult};
 use crate::mailbox::delivery::{Delivered, ReplyChannel};
@@ -24,6 +27,7 @@ use crate::protocol::message::RemoteMessage;
 use crate::protocol::message_type::MessageType;
 use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW};
 use crate::routing::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
+use crate::routing::turns::pause_before_retry;
 
 /// The default time limit for an answer.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,8 +38,11 @@ pub(crate) type FindEnqueue = fn(&HostedActor) -> Option<EnqueueFn>;
 impl Address {
     pub(crate) async fn tell<M: RemoteMessage>(&self, message: M, find: FindEnqueue) -> Result<(), RemoteError> {
         let (mut message, mut expires_at, mut is_moving) = (Some(message), None, false);
+        let mut place = self.send_order()?.begin_call();
+        // A loop of tells must yield now and then.
+        place.keep_during(pin!(consume_budget())).await;
         loop {
-            let Err(error) = self.tell_once(&mut message, find).await else { return Ok(()) };
+            let Err(error) = self.tell_once(&mut message, find, &mut place).await else { return Ok(()) };
             is_moving |= self.is_moving();
             let is_between_holders = match error {
                 // The directory still names a holder that is gone.
@@ -43,37 +50,42 @@ impl Address {
                 RemoteError::NotHeld { .. } => is_moving,
                 _ => false,
             };
+            let is_first_retry = expires_at.is_none();
             if !is_between_holders
                 || Instant::now() >= *expires_at.get_or_insert_with(|| deadline_after(DEFAULT_TIMEOUT))
             {
                 return Err(error);
             }
-            Box::pin(sleep(LOOKUP_RETRY_INTERVAL)).await;
+            pause_before_retry(&mut place, &error, is_first_retry).await;
         }
     }
 
     /// After an error, the message was not sent and is still in `message`.
-    async fn tell_once<M: RemoteMessage>(&self, message: &mut Option<M>, find: FindEnqueue) -> Result<(), RemoteError> {
-        match self.route(Purpose::Tell).await? {
+    async fn tell_once<M: RemoteMessage>(
+        &self,
+        message: &mut Option<M>,
+        find: FindEnqueue,
+        place: &mut Place<'_>,
+    ) -> Result<(), RemoteError> {
+        let waits = self.actors()?.waits();
+        match self.route_in_turn(Purpose::Tell, place).await? {
             Route::Local(hosted) => {
                 let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
-                hosted.acquire(self.actors()?.waits()).await;
+                place.keep_during_backpressure(pin!(hosted.acquire(waits))).await;
                 message.take().into_iter().for_each(|message| self.tell_local(&hosted, enqueue, message));
             }
             Route::Remote(target) => {
-                if !target.is_confirmed() {
-                    Box::pin(self.confirm(&target)).await?;
-                }
                 if target.is_congested() {
-                    Box::pin(target.wait_until_uncongested()).await;
+                    place.keep_during_backpressure(Box::pin(target.wait_until_uncongested())).await;
                 }
-                let permit = target.acquire(self.actors()?.waits()).await.ok_or_else(|| self.link_error(&target))?;
+                let permit = place.keep_during_backpressure(pin!(target.acquire(waits))).await;
+                let permit = permit.ok_or_else(|| self.link_error(&target))?;
                 let send = |payload: &[u8]| self.tell_remote::<M>(&target, payload);
                 let attempt = try_send(&target, message.as_ref().ok_or_else(|| self.stopped_error())?, send)?;
                 match attempt {
                     Attempt::Sent(outcome) => outcome?,
                     Attempt::NoRoom(payload) => {
-                        Box::pin(target.wait_for_room(self.actors()?.waits(), &payload)).await;
+                        place.keep_during_backpressure(Box::pin(target.wait_for_room(waits, &payload))).await;
                         send(&payload)?;
                     }
                 }
@@ -83,16 +95,11 @@ impl Address {
         Ok(())
     }
 
-    /// Fails if the holder of the address's name takes no more messages.
-    async fn confirm(&self, target: &RemoteTarget) -> Result<(), RemoteError> {
-        let Some(name) = &self.name else { return Ok(()) };
-        target.confirm(self.actors()?.runtime(), name).await;
-        if target.is_gone() { Err(self.stopped_error()) } else { Ok(()) }
-    }
-
     pub(crate) fn do_send<M: RemoteMessage>(self: &Arc<Self>, message: M, find: FindEnqueue) -> Result<(), Refused<M>> {
         let full_error = || RemoteError::Full { actor: self.label(), window: WINDOW };
         let queued = match self.try_route() {
+            // The message would overtake the calls that have waited for this holder.
+            Ok(_) if self.send_order().is_ok_and(|order| order.is_rerouting()) => Err(full_error()),
             Ok(Route::Local(hosted)) => match find(&hosted) {
                 Some(enqueue) if hosted.local.try_acquire() => {
                     self.tell_local(&hosted, enqueue, message);
@@ -149,18 +156,26 @@ impl Address {
         let mut message = Some(message);
         // The span lasts until the answer.
         let trace = self.trace::<M>();
+        let mut place = self.send_order()?.begin_call();
+        let mut is_first_retry = true;
         loop {
-            match timeout_at(expires_at, self.ask_once(&mut message, find, trace.as_ref())).await {
-                Ok(Err(error @ RemoteError::NotHeld { .. })) if self.is_on_demand => return Err(error),
-                Ok(Err(RemoteError::NotHeld { .. } | RemoteError::Stopped { .. } | RemoteError::NodeLost { .. }))
-                    if self.name.is_some()
-                        && message.is_some()
-                        && Instant::now() + LOOKUP_RETRY_INTERVAL < expires_at => {}
-                Ok(outcome) => return outcome,
+            let attempt = self.ask_once(&mut message, find, trace.as_ref(), &mut place);
+            let error = match timeout_at(expires_at, attempt).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => error,
                 Err(_) => return Err(RemoteError::Deadline { actor: self.label(), deadline }),
+            };
+            let is_between_holders = match error {
+                RemoteError::Stopped { .. } | RemoteError::NodeLost { .. } => self.name.is_some(),
+                RemoteError::NotHeld { .. } => self.name.is_some() && !self.is_on_demand,
+                _ => false,
+            };
+            if !is_between_holders || message.is_none() || Instant::now() + LOOKUP_RETRY_INTERVAL >= expires_at {
+                return Err(error);
             }
-            // The message was not sent, so the name's next holder gets it.
-            Box::pin(sleep(LOOKUP_RETRY_INTERVAL)).await;
+            // The message was not handled, so the name's next holder gets it.
+            place.note_returned();
+            pause_before_retry(&mut place, &error, std::mem::take(&mut is_first_retry)).await;
         }
     }
 
@@ -171,17 +186,20 @@ impl Address {
         message: &mut Option<M>,
         find: FindEnqueue,
         trace: Option<&Trace>,
+        place: &mut Place<'_>,
     ) -> Result<M::Result, RemoteError> {
-        match self.route(Purpose::Ask).await? {
+        let waits = self.actors()?.waits();
+        match self.route_in_turn(Purpose::Ask, place).await? {
             Route::Local(hosted) => {
                 let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
-                hosted.acquire(self.actors()?.waits()).await;
+                place.keep_during_backpressure(pin!(hosted.acquire(waits))).await;
                 let receipt = Receipt::new(hosted.local.clone());
                 let Some(request) = message.take() else { return Err(self.stopped_error()) };
                 let (reply_tx, reply_rx) = oneshot::channel();
                 let (return_tx, return_rx) = hosted.is_spawned().then(oneshot::channel).unzip();
                 let channel = ReplyChannel::LocalAsk(receipt, reply_tx);
                 enqueue(&*hosted.addr, &mut Some(Delivered::returnable(request, channel, trace.cloned(), return_tx)));
+                place.note_sent();
                 let actors = self.actors()?;
                 let _wait = actors.waits().note_wait((actors.node(), hosted.id), WaitKind::Answer);
                 drop(hosted);
@@ -191,17 +209,15 @@ impl Address {
                 })
             }
             Route::Remote(target) => {
-                if target.is_confirming() {
-                    Box::pin(self.confirm(&target)).await?;
-                }
-                let permit = target.acquire(self.actors()?.waits()).await.ok_or_else(|| self.link_error(&target))?;
+                let permit = place.keep_during_backpressure(pin!(target.acquire(waits))).await;
+                let permit = permit.ok_or_else(|| self.link_error(&target))?;
                 let Some(request) = message.take() else { return Err(self.stopped_error()) };
                 let send = |payload: &[u8]| target.ask(&MessageType::of::<M>(), payload, trace);
                 let attempt = try_send(&target, &request, send)?;
                 let sent = match attempt {
                     Attempt::Sent(sent) => sent,
                     Attempt::NoRoom(payload) => {
-                        Box::pin(target.wait_for_room(self.actors()?.waits(), &payload)).await;
+                        place.keep_during_backpressure(Box::pin(target.wait_for_room(waits, &payload))).await;
                         send(&payload)
                     }
                 };
@@ -213,7 +229,8 @@ impl Address {
                     }
                 };
                 permit.forget();
-                let _wait = self.actors()?.waits().note_wait(target.location(), WaitKind::Answer);
+                place.note_sent();
+                let _wait = waits.note_wait(target.location(), WaitKind::Answer);
                 let Ok(answer) = target.peer().poller.wait(reply_rx).await else {
                     if !target.peer().was_open() {
                         *message = Some(request);
