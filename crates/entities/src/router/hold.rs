@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
-use super::cycles::CURRENT_ENTITY;
+use super::Source;
 use crate::node::EntityNode;
 use crate::wire::ToCoordinator;
 
@@ -17,18 +17,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) struct Hold(watch::Sender<bool>);
 
 impl Hold {
-    /// Returns whether a new call of this task must wait.
-    pub(super) fn applies(&self) -> bool {
-        *self.0.borrow() && CURRENT_ENTITY.try_with(|_| ()).is_err()
+    /// Returns whether a new call must wait.
+    pub(super) fn applies_to(&self, source: Source) -> bool {
+        source == Source::Program && *self.0.borrow()
     }
 
-    pub(super) async fn wait(&self, deadline: Instant) {
-        // A call whose deadline has passed fails as any other.
-        let _ = timeout_at(deadline, self.0.subscribe().wait_for(|is_held| !is_held)).await;
-    }
-
-    pub(super) fn has_waiting_calls(&self) -> bool {
-        self.0.receiver_count() > 0
+    pub(super) async fn wait_for_release(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.0.subscribe().wait_for(|is_held| !is_held).await;
     }
 
     pub(crate) fn release(&self) {

@@ -2,8 +2,9 @@
 //! shard gets another epoch or another connection, all of its calls are resent in order.
 //!
 //! - `links`: the connections to hosts. `cycles`: finds handlers that wait for each other. `tells`: flushes.
-//! - `hold`: holds back calls before the leader stops.
+//! - `hold`: holds back calls before the leader stops. `backlog`: the calls that wait to be queued.
 
+mod backlog;
 pub(crate) mod cycles;
 pub(crate) mod hold;
 pub(crate) mod links;
@@ -11,16 +12,17 @@ pub(crate) mod tells;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use starling_context::{Subject, Trace};
 use starling_core::ids::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
 
+use self::backlog::Window;
 use crate::error::EntityError;
 use crate::host::{self, ReplyTo};
 use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, SHARDS, check_length, shard_of};
@@ -51,6 +53,8 @@ pub(crate) struct Router {
     shards: Vec<Mutex<RouterShard>>,
     /// Has a permit for each free byte of [`PENDING_BYTES_MAX`].
     capacity: Arc<Semaphore>,
+    /// The number of windows that have a backlog.
+    backlogs: AtomicUsize,
     unreported: tells::UnreportedFailures,
     links: links::Links,
     waits: cycles::Waits,
@@ -67,9 +71,17 @@ struct RouterShard {
 struct KeyQueue {
     /// By ascending sequence number.
     calls: VecDeque<Call>,
-    window: Arc<Semaphore>,
+    window: Window,
     /// The window of calls from handlers. In the other one, they could wait for calls that wait for them.
-    handler_window: Option<Arc<Semaphore>>,
+    handler_window: Option<Window>,
+}
+
+/// The code that makes a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Handler,
+    /// Any other code.
+    Program,
 }
 
 /// A message that is ready to be queued.
@@ -79,6 +91,14 @@ pub(crate) struct NewCall {
     pub(crate) message: &'static str,
     pub(crate) payload: Bytes,
     pub(crate) timeout: Duration,
+}
+
+/// A call that has no sequence number yet.
+struct Submission {
+    content: NewCall,
+    trace: Option<Trace>,
+    deadline: Instant,
+    completion: Completion,
 }
 
 struct Call {
@@ -118,6 +138,7 @@ impl Router {
             next_sequence: AtomicU64::new(1),
             shards: (0..types * SHARDS).map(|_| Mutex::default()).collect(),
             capacity: Arc::new(Semaphore::new(PENDING_BYTES_MAX)),
+            backlogs: AtomicUsize::new(0),
             unreported: tells::UnreportedFailures::new(),
             links: links::Links::default(),
             waits: cycles::Waits::default(),
@@ -126,7 +147,7 @@ impl Router {
 
     /// Returns whether all calls are finished.
     pub(crate) fn is_idle(&self) -> bool {
-        self.has_no_calls() && !self.hold.has_waiting_calls()
+        self.has_no_calls() && self.backlogs.load(Ordering::Acquire) == 0
     }
 
     fn has_no_calls(&self) -> bool {
@@ -150,6 +171,34 @@ impl Router {
 
     fn shard(&self, type_index: usize, shard: u8) -> &Mutex<RouterShard> {
         &self.shards[type_index * SHARDS + usize::from(shard)]
+    }
+}
+
+impl Submission {
+    fn window_units(&self) -> u32 {
+        (1 + self.content.payload.len() / WINDOW_UNIT_BYTES) as u32
+    }
+
+    fn bytes(&self) -> u32 {
+        (CALL_OVERHEAD_BYTES + self.content.key.len() + self.content.payload.len()) as u32
+    }
+
+    /// Takes the next sequence number. The caller has locked the call's shard.
+    fn into_call(self, router: &Router, permits: [OwnedSemaphorePermit; 2]) -> Call {
+        let Submission { content, trace, deadline, completion } = self;
+        Call {
+            sequence: router.next_sequence.fetch_add(1, Ordering::Relaxed),
+            content,
+            trace,
+            deadline,
+            attempts: 0,
+            epoch: Epoch::default(),
+            is_drained: false,
+            owner: None,
+            lost_owners: Vec::new(),
+            completion,
+            _permits: permits,
+        }
     }
 }
 
@@ -183,19 +232,18 @@ impl Call {
 
 impl KeyQueue {
     fn new() -> KeyQueue {
-        KeyQueue { calls: VecDeque::with_capacity(1), window: Arc::new(Semaphore::new(WINDOW)), handler_window: None }
+        KeyQueue { calls: VecDeque::with_capacity(1), window: Window::new(), handler_window: None }
     }
 
-    /// The window of the current task.
-    fn window(&mut self) -> Arc<Semaphore> {
-        match cycles::CURRENT_ENTITY.try_with(|_| ()) {
-            Ok(()) => Arc::clone(self.handler_window.get_or_insert_with(|| Arc::new(Semaphore::new(WINDOW)))),
-            Err(_) => Arc::clone(&self.window),
+    fn window(&mut self, source: Source) -> &mut Window {
+        match source {
+            Source::Handler => self.handler_window.get_or_insert_with(Window::new),
+            Source::Program => &mut self.window,
         }
     }
 
     fn windows(&self) -> impl Iterator<Item = &Arc<Semaphore>> {
-        std::iter::once(&self.window).chain(&self.handler_window)
+        std::iter::once(&self.window).chain(&self.handler_window).map(|window| &window.permits)
     }
 
     /// Returns whether the queue has no call, and no caller waits for its window.
@@ -223,57 +271,45 @@ pub(crate) async fn submit(
         message_type: Some(content.message),
         ..Subject::default()
     });
-    let (shard, deadline) = (router.shard(content.type_index, shard_of(&content.key)), now + content.timeout);
-    if router.hold.applies() {
-        Box::pin(router.hold.wait(deadline)).await;
-    }
-    let window = shard.lock().queues.entry(Arc::clone(&content.key)).or_insert_with(KeyQueue::new).window();
-    let window_permit = acquire(window, 1 + content.payload.len() / WINDOW_UNIT_BYTES, deadline).await?;
-    let bytes = CALL_OVERHEAD_BYTES + content.key.len() + content.payload.len();
-    let permits = [window_permit, acquire(Arc::clone(&router.capacity), bytes, deadline).await?];
-
-    let mut shard = shard.lock();
-    if router.capacity.is_closed() {
-        return Err(EntityError::Closed);
-    }
-    renew_link(node, &mut shard);
-    let RouterShard { route, link, queues } = &mut *shard;
-    let calls = &mut queues.get_mut(&content.key).ok_or(EntityError::Closed)?.calls;
-    let sequence = router.next_sequence.fetch_add(1, Ordering::Relaxed);
-    let mut call = Call {
-        sequence,
-        content,
-        trace,
-        deadline,
-        attempts: 0,
-        epoch: Epoch::default(),
-        is_drained: false,
-        owner: None,
-        lost_owners: Vec::new(),
-        completion,
-        _permits: permits,
+    let source = cycles::CURRENT_ENTITY.try_with(|_| Source::Handler).unwrap_or(Source::Program);
+    let deadline = now + content.timeout;
+    let admission = {
+        let mut shard = router.shard(content.type_index, shard_of(&content.key)).lock();
+        if router.capacity.is_closed() {
+            return Err(EntityError::Closed);
+        }
+        let window = shard.queues.entry(Arc::clone(&content.key)).or_insert_with(KeyQueue::new).window(source);
+        let submission = Submission { content, trace, deadline, completion };
+        if let Some(permits) = window.try_admit(node, &submission, source) {
+            let call = submission.into_call(router, permits);
+            let sequence = call.sequence;
+            return enqueue(node, &mut shard, call, now).map_or(Ok(sequence), |(_, error)| Err(error));
+        }
+        window.defer(node, submission, source)
     };
-    if let Some(route) = *route {
-        let first_unanswered = calls.front().map_or(sequence, |first| first.sequence);
-        transmit(node, link.as_deref(), route, &mut call, first_unanswered, now)?;
-    }
-    calls.push_back(call);
-    Ok(sequence)
+    Box::pin(backlog::wait_for_admission(node, admission, deadline, source)).await
 }
 
-async fn acquire(
-    semaphore: Arc<Semaphore>,
-    permits: usize,
-    deadline: Instant,
-) -> Result<OwnedSemaphorePermit, EntityError> {
-    match Arc::clone(&semaphore).try_acquire_many_owned(permits as u32) {
-        Ok(permit) => Ok(permit),
-        Err(TryAcquireError::Closed) => Err(EntityError::Closed),
-        Err(TryAcquireError::NoPermits) => {
-            let acquired = Box::pin(timeout_at(deadline, semaphore.acquire_many_owned(permits as u32))).await;
-            acquired.map_err(|_| EntityError::Full)?.map_err(|_| EntityError::Closed)
+/// Adds a call to the queue of its key, and sends it if its shard has an owner. Returns a call that is rejected at once.
+fn enqueue(
+    node: &Arc<EntityNode>,
+    shard: &mut RouterShard,
+    mut call: Call,
+    now: Instant,
+) -> Option<(Call, EntityError)> {
+    renew_link(node, shard);
+    let RouterShard { route, link, queues } = shard;
+    let Some(KeyQueue { calls, .. }) = queues.get_mut(&call.content.key) else {
+        return Some((call, EntityError::Closed));
+    };
+    if let Some(route) = *route {
+        let first_unanswered = calls.front().map_or(call.sequence, |first| first.sequence);
+        if let Err(error) = transmit(node, link.as_deref(), route, &mut call, first_unanswered, now) {
+            return Some((call, error));
         }
     }
+    calls.push_back(call);
+    None
 }
 
 /// Sends a call on a link, or without one to this node's host, which may reject it at once.
