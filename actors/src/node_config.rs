@@ -156,6 +156,14 @@ impl MeshOptions {
         self
     }
 
+    /// Passes all connections of the node through a switch, by which a test can isolate it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn network_switch(mut self, switch: NetworkSwitch) -> MeshOptions {
+        self.switch = Some(switch);
+        self
+    }
+
     /// Gives the node a value, such as a pool of connections. Spawned actors get it by its type from `ActorEnv::resource`,
     /// and entities from `Context::resource`. It replaces an earlier value of that type.
     #[must_use]
@@ -274,7 +282,7 @@ impl NodeConfig {
 /// The reasons why a node has stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stopped {
-    /// The program has shut the node down.
+    /// The program has shut the node down, or one of its actors has called `System::current().stop()`.
     #[error("the node was shut down")]
     Shutdown,
     /// The scheduler has retired this worker. Outputs that only it held have moved to other workers.

@@ -58,7 +58,7 @@ pub(crate) trait NodeActor: Send + 'static {
 #[rtype(result = "()")]
 struct RunActor;
 
-/// A node's actix system, on a thread of its own.
+/// The actix system of a node's internal actors, on a thread of its own. The program's actors never see it.
 pub(crate) struct ActorHost {
     system: System,
     /// The threads of the program's own actors.
@@ -79,7 +79,7 @@ impl ActorHost {
             }
         })?;
         let system = started.recv().map_err(|_| std::io::Error::other("the actix system's thread ended at once"))?;
-        let threads = ActorThreads::new(system.clone(), thread.thread().id());
+        let threads = ActorThreads::new(system.clone());
         Ok(ActorHost { system, threads, thread: Some(thread), fault: watch::Sender::new(None) })
     }
 

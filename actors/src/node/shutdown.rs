@@ -59,6 +59,13 @@ impl Shutdown {
         self.report_stopped();
     }
 
+    /// Shuts the node down when one of the program's actors calls `System::current().stop()`.
+    pub(super) async fn run_on_system_stop(self: Arc<Shutdown>) {
+        let exit_code = self.departure.threads.wait_for_system_stop().await;
+        tracing::info!(exit_code, "an actor has stopped its actix system, so the node shuts down");
+        Box::pin(self.run(StopRequest::default())).await;
+    }
+
     /// Wakes those who wait for the node's end. An earlier reason stays.
     pub(super) fn report_stopped(&self) {
         self.stop.send_modify(|reason| {

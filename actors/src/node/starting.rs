@@ -355,6 +355,7 @@ impl Startup {
         if self.quorum_member.is_none() && (self.config.role == NodeRole::Service || self.has_durable_types()) {
             self.tasks.push(spawn(handle.leader_health.clone().poll(self.mesh.clone(), self.leaders.clone())));
         }
+        self.tasks.push(spawn(shutdown.clone().run_on_system_stop()));
         let parts = NodeParts {
             name: self.config.name,
             role: self.config.role,

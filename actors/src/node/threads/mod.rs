@@ -9,6 +9,7 @@
 mod dedicated;
 mod lasting_runtime;
 mod pool;
+mod program_system;
 
 use std::io;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::lasting_runtime::lasting_runtime;
 use self::pool::Pool;
+use self::program_system::{ProgramSystem, Systems};
 use super::limits;
 
 /// Where an actor runs.
@@ -46,8 +48,9 @@ type CreateActor = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
 
 /// Starts and stops the actors of a node's program.
 pub(crate) struct ActorThreads {
-    system: System,
-    system_thread: ThreadId,
+    /// The system of the node's internal actors, on whose thread arbiters are created.
+    node_system: System,
+    program_system: ProgramSystem,
     pool: Pool,
     /// Each dedicated actor has a receiver until it has stopped, and each thread of the pool until all of its actors have.
     stop: watch::Sender<Option<StopRequest>>,
@@ -82,8 +85,9 @@ impl Drop for SpawnedGuard {
 }
 
 impl ActorThreads {
-    pub(crate) fn new(system: System, system_thread: ThreadId) -> Arc<ActorThreads> {
-        Arc::new(ActorThreads { system, system_thread, pool: Pool::default(), stop: watch::Sender::new(None) })
+    pub(crate) fn new(node_system: System) -> Arc<ActorThreads> {
+        let (program_system, pool, stop) = Default::default();
+        Arc::new(ActorThreads { node_system, program_system, pool, stop })
     }
 
     /// Starts an actor on this mailbox. With `None` it gets a runtime of its own.
@@ -110,7 +114,8 @@ impl ActorThreads {
             return self.pool.start_actor(self, create);
         }
         let (ready, created) = std::sync::mpsc::sync_channel(1);
-        self.on_system_thread(move || drop(ready.send(new_arbiter(threads))));
+        let systems = self.program_system.systems()?;
+        self.node_system.arbiter().spawn_fn(move || drop(ready.send(new_arbiter(systems, threads))));
         let arbiter = created.recv().unwrap_or_else(|_| Err(node_has_stopped()))?;
         dedicated::start(arbiter, threads.is_none(), create, self.stop.subscribe());
         Ok(())
@@ -130,9 +135,10 @@ impl ActorThreads {
             return Ok(SpawnedGuard::Shared { _running: running });
         }
         let (ready, created) = oneshot::channel();
-        self.on_system_thread(move || {
+        let systems = self.program_system.systems().map_err(|error| limits::explain(&error))?;
+        self.node_system.arbiter().spawn_fn(move || {
             let checked = if threads.is_none() { limits::check_spare_descriptors() } else { Ok(()) };
-            let arbiter = checked.and_then(|()| new_arbiter(threads).map_err(|error| limits::explain(&error)));
+            let arbiter = checked.and_then(|()| new_arbiter(systems, threads).map_err(|error| limits::explain(&error)));
             drop(ready.send(arbiter));
         });
         let arbiter = created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))?;
@@ -140,14 +146,9 @@ impl ActorThreads {
         Ok(SpawnedGuard::Dedicated(arbiter))
     }
 
-    /// An arbiter joins the system of the thread that creates it.
-    fn on_system_thread(&self, function: impl FnOnce() + Send + 'static) {
-        // A system service runs there, and would wait for itself.
-        if std::thread::current().id() == self.system_thread {
-            function();
-        } else {
-            self.system.arbiter().spawn_fn(function);
-        }
+    /// Waits until one of the program's actors stops its actix system, and returns the exit code.
+    pub(crate) async fn wait_for_system_stop(&self) -> i32 {
+        self.program_system.wait_for_exit().await
     }
 
     /// Stops the actors, and waits for their `stopped`.
@@ -158,16 +159,18 @@ impl ActorThreads {
         }
     }
 
-    /// Ends the shared threads. The others end with the node's actix system.
+    /// Ends all threads.
     pub(crate) fn close(&self) {
         self.pool.close();
+        self.program_system.close();
     }
 }
 
-fn new_arbiter(threads: Option<Threads>) -> io::Result<ArbiterHandle> {
-    let arbiter =
-        if threads.is_some() { Arbiter::try_with_tokio_rt(enter_lasting_runtime) } else { Arbiter::try_new() };
-    Ok(arbiter?.handle())
+fn new_arbiter(systems: Systems, threads: Option<Threads>) -> io::Result<ArbiterHandle> {
+    systems.start_arbiter(|| match threads {
+        Some(_) => Arbiter::try_with_tokio_rt(enter_lasting_runtime),
+        None => Arbiter::try_new(),
+    })
 }
 
 /// Enters the runtime for the rest of this thread's life. An arbiter drops its futures after it has left its `block_on`,

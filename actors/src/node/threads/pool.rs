@@ -1,6 +1,6 @@
 //! The threads that a node's light actors share. They start with the first such actor, and end with the node.
 //!
-//! A thread is no arbiter of the node's system, which any actor could end with `Arbiter::current().stop()`. It has a
+//! A thread is no ordinary arbiter, which any actor could end with `Arbiter::current().stop()`. It has a
 //! system of its own, whose arbiter is merely one of its tasks.
 
 use std::cell::RefCell;
@@ -86,7 +86,7 @@ impl PoolThread {
         });
         let (running, closed) = oneshot::channel();
         let work = ThreadWork { jobs: jobs.clone(), has_jobs, stop: node.stop.subscribe(), closed };
-        let (runtime, system) = (lasting_runtime()?, node.system.clone());
+        let (runtime, system) = (lasting_runtime()?, node.program_system.systems()?.program);
         std::thread::Builder::new().name(format!("actors-{number}")).spawn(move || work.run(runtime, system))?;
         Ok(PoolThread { jobs, _running: running })
     }
@@ -101,13 +101,13 @@ struct ThreadWork {
 }
 
 impl ThreadWork {
-    fn run(self, runtime: &'static Runtime, node_system: System) {
+    fn run(self, runtime: &'static Runtime, program_system: System) {
         let ThreadWork { jobs, has_jobs, stop, closed } = self;
         // Actors are dropped with the runner, and their `stopped` may use the runtime.
         let _entered = runtime.enter();
         let runner = System::with_tokio_rt(|| runtime);
         // All actors of a node find the same system services.
-        System::set_current(node_system);
+        System::set_current(program_system);
         let actors = Rc::new(RunningActors::default());
         runner.block_on(async {
             // Tasks of their own, since this future is polled after each round of the others.
