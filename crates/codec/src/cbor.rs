@@ -6,6 +6,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::check::{Check, DEPTH_MAX, Place};
+use crate::round_trip::ReaderType;
+
 /// The largest scratch buffer that a thread keeps.
 const SCRATCH_BYTES_MAX: usize = 64 * 1024;
 
@@ -16,6 +19,21 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
         Err(ciborium::ser::Error::Value(why)) => Err(why),
         Err(ciborium::ser::Error::Io(error)) => Err(error.to_string()),
     })
+}
+
+/// As [`encode`], and refuses a value that would be read as another. `known_good` is the encoding of an earlier value
+/// that has passed, or empty. The same bytes need no second round trip.
+pub fn encode_checked<T: Serialize + DeserializeOwned>(value: &T, known_good: &[u8]) -> Result<Bytes, String> {
+    let reader = ReaderType::of::<T>();
+    let doubt = Check::new(reader.schema, Place::Alone, DEPTH_MAX).vet_for_cbor(value).err();
+    let encoded = encode(value)?;
+    if let Some(doubt) = doubt {
+        // The type may make up for the loss, as one that reads a `null` as `Some(None)` does.
+        reader.check_round_trip(value, &encoded).map_err(|_| doubt)?;
+    } else if reader.schema.needs_round_trip && encoded != known_good {
+        reader.check_round_trip(value, &encoded).map_err(|error| error.to_string())?;
+    }
+    Ok(encoded)
 }
 
 /// The error is the reason why the bytes are not a `T`.

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::check::{Check, DEPTH_MAX, MISMATCH, Place, WrittenVariant};
 use crate::form::{Form, Naming, layout_trailer};
+use crate::round_trip::ReaderType;
 use crate::schema::Schema;
 use crate::{AnyValue, cbor};
 
@@ -35,7 +36,7 @@ pub enum DecodeError {
     #[error("{0}")]
     ByName(String),
     /// The type would misread the bytes.
-    #[error("another build has written it, and {0}")]
+    #[error("it was written as another type: {0}")]
     Conflict(String),
 }
 
@@ -63,9 +64,9 @@ pub fn append<T: Serialize + DeserializeOwned>(
     names: Names,
     bytes: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
-    let (start, schema) = (bytes.len(), Schema::of::<T>());
+    let start = bytes.len();
     if names == Names::Always
-        && let Ok(named) = encode_by_name(schema, value, names)
+        && let Ok(named) = encode_by_name(ReaderType::of::<T>(), value, names)
     {
         bytes.extend(named);
         return Ok(());
@@ -74,18 +75,21 @@ pub fn append<T: Serialize + DeserializeOwned>(
     let written = try_by_position::<T, _>(value, Place::Alone, write);
     if written == Ok(Some(())) && Form::of(&bytes[start..]).naming().is_none() {
         // A reader that expects names may have other fields.
-        if let Some(layout) = schema.layout.as_deref().filter(|_| names == Names::Always) {
+        if names == Names::Always
+            && let Some(layout) = Schema::of::<T>().layout()
+        {
             bytes.extend(layout_trailer(layout, bytes.len() - start));
         }
         return Ok(());
     }
     bytes.truncate(start);
     written?;
-    bytes.extend(encode_by_name(schema, value, names)?);
+    bytes.extend(encode_by_name(ReaderType::of::<T>(), value, names)?);
     Ok(())
 }
 
-/// Encodes a value that another build may read later. It gets its layout, unless that would exceed `bytes_max`.
+/// Encodes a value whose reader finds it by a name, and so may expect another type. It gets the layout of its type,
+/// however plain that is, unless the layout would exceed `bytes_max`.
 pub fn encode_with_layout<T: Serialize + DeserializeOwned>(
     value: &T,
     names: Names,
@@ -93,7 +97,7 @@ pub fn encode_with_layout<T: Serialize + DeserializeOwned>(
 ) -> Result<Vec<u8>, EncodeError> {
     let mut bytes = Vec::new();
     append(value, names, &mut bytes)?;
-    if let (Form::ByPosition { layout: None, .. }, Some(layout)) = (Form::of(&bytes), Schema::of::<T>().layout()) {
+    if let (Form::ByPosition { layout: None, .. }, Some(layout)) = (Form::of(&bytes), Schema::of::<T>().full_layout()) {
         let trailer = layout_trailer(layout, bytes.len());
         if bytes.len() + trailer.len() <= bytes_max {
             bytes.extend(trailer);
@@ -158,22 +162,31 @@ fn arrive_as_themselves<'a>(
     is_same
 }
 
-/// The marked CBOR of a value of the schema's type.
-pub fn encode_by_name(schema: &'static Schema, value: &dyn AnyValue, names: Names) -> Result<Vec<u8>, EncodeError> {
+/// The marked CBOR of a value that will be read as this type.
+pub fn encode_by_name(reader: ReaderType, value: &dyn AnyValue, names: Names) -> Result<Vec<u8>, EncodeError> {
     let naming = naming_for(names)?;
-    vet(schema, value, DEPTH_MAX)?;
-    Ok(naming.mark(&cbor::encode(&value).map_err(EncodeError::ByName)?))
+    vet(reader.schema, value, DEPTH_MAX)?;
+    let cbor = cbor::encode(&value).map_err(EncodeError::ByName)?;
+    if reader.schema.needs_round_trip {
+        check_round_trip(reader, value, &cbor)?;
+    }
+    Ok(naming.mark(&cbor))
 }
 
 /// As [`encode_by_name`], for a list of such values.
-pub fn encode_list_by_name(
-    schema: &'static Schema,
-    values: &[&dyn AnyValue],
-    names: Names,
-) -> Result<Vec<u8>, EncodeError> {
+pub fn encode_list_by_name(reader: ReaderType, values: &[&dyn AnyValue], names: Names) -> Result<Vec<u8>, EncodeError> {
     let naming = naming_for(names)?;
-    values.iter().try_for_each(|value| vet(schema, *value, DEPTH_MAX - 1))?;
+    for value in values {
+        vet(reader.schema, *value, DEPTH_MAX - 1)?;
+        if reader.schema.needs_round_trip {
+            check_round_trip(reader, *value, &cbor::encode(value).map_err(EncodeError::ByName)?)?;
+        }
+    }
     Ok(naming.mark(&cbor::encode(&values).map_err(EncodeError::ByName)?))
+}
+
+fn check_round_trip(reader: ReaderType, value: &dyn AnyValue, cbor: &[u8]) -> Result<(), EncodeError> {
+    reader.check_round_trip(value, cbor).map_err(|error| EncodeError::ByName(error.to_string()))
 }
 
 fn naming_for(names: Names) -> Result<Naming, EncodeError> {

@@ -1,7 +1,8 @@
-//! The layout of a type as it follows a value to another build, and its comparison with the reader's type.
+//! The layout of a type as it follows a value to its reader, and its comparison with the reader's type.
 //!
-//! Only a difference that makes postcard misread is a conflict. So a field or variant may be renamed, a number may be
-//! widened, fields may be wrapped in a struct, and variants may be added at the end.
+//! Only a difference that gives the reader another value is a conflict. So a field may be renamed, a number may be
+//! widened, fields may be wrapped in a struct, and variants may be added at the end. A renamed variant needs an alias,
+//! since nothing else tells it from a replaced one.
 
 use std::collections::HashSet;
 
@@ -17,11 +18,17 @@ const STEPS_MAX: usize = 100_000;
 pub(crate) struct Layout {
     root: u32,
     nodes: Vec<LayoutNode>,
+    /// False in a layout of 0.5.0, which has no subkinds. Its values stay readable as any type whose bytes agree.
+    #[serde(skip)]
+    is_exact: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 struct LayoutNode {
     kind: Kind,
+    /// The subkinds are encoded behind the whole layout, where 0.5.0 does not look.
+    #[serde(skip)]
+    subkind: Option<Subkind>,
     names: Vec<Vec<NameHash>>,
     children: Vec<Option<u32>>,
 }
@@ -48,6 +55,16 @@ pub(crate) enum Kind {
     Enum,
 }
 
+/// Tells apart the types of one [`Kind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Subkind {
+    Bool,
+    Char,
+    String,
+    /// Starling's `Buffer`, whose bytes may be out of band.
+    Buffer,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct NameHash([u8; 3]);
 
@@ -65,6 +82,28 @@ impl Kind {
     fn is_record(self) -> bool {
         matches!(self, Kind::Unit | Kind::Newtype | Kind::Tuple | Kind::Struct)
     }
+
+    /// Names such a type in an error.
+    fn describe(self, subkind: Option<Subkind>) -> &'static str {
+        match (self, subkind) {
+            (_, Some(Subkind::Bool)) => "a `bool`",
+            (_, Some(Subkind::Char)) => "a `char`",
+            (_, Some(Subkind::String)) => "a string",
+            (_, Some(Subkind::Buffer)) => "a `Buffer`",
+            (Kind::Byte, None) => "a `u8`",
+            (Kind::SignedByte, None) => "an `i8`",
+            (Kind::Unsigned, None) => "an unsigned integer",
+            (Kind::Signed, None) => "a signed integer",
+            (Kind::Float32, None) => "an `f32`",
+            (Kind::Float64, None) => "an `f64`",
+            (Kind::Bytes, None) => "bytes",
+            (Kind::Option, None) => "an `Option`",
+            (Kind::Seq, None) => "a list",
+            (Kind::Map, None) => "a map",
+            (Kind::Enum, None) => "an enum",
+            (Kind::Any | Kind::Unit | Kind::Newtype | Kind::Tuple | Kind::Struct, None) => "another type",
+        }
+    }
 }
 
 impl Layout {
@@ -72,17 +111,34 @@ impl Layout {
         let hashes = |aliases: &&[&str]| aliases.iter().map(|name| NameHash::of(name)).collect();
         let convert = |node: &Node| LayoutNode {
             kind: node.kind,
+            subkind: node.subkind,
             names: node.names.iter().map(hashes).collect(),
             children: node.children.clone(),
         };
-        Layout { root: 0, nodes: nodes.iter().map(convert).collect() }
+        Layout { root: 0, nodes: nodes.iter().map(convert).collect(), is_exact: true }
     }
 
     /// The layout of a list of the type.
     pub(crate) fn of_list(nodes: &[Node]) -> Layout {
         let mut layout = Layout { root: nodes.len() as u32, ..Layout::of(nodes) };
-        layout.nodes.push(LayoutNode { kind: Kind::Seq, names: Vec::new(), children: vec![Some(0)] });
+        layout.nodes.push(LayoutNode { kind: Kind::Seq, subkind: None, names: Vec::new(), children: vec![Some(0)] });
         layout
+    }
+
+    pub(crate) fn encode(&self) -> postcard::Result<Vec<u8>> {
+        let subkinds = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.subkind?)));
+        postcard::to_stdvec(&(self, Vec::from_iter(subkinds)))
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> postcard::Result<Layout> {
+        let (mut layout, rest) = postcard::take_from_bytes::<Layout>(bytes)?;
+        layout.is_exact = !rest.is_empty();
+        if layout.is_exact {
+            for (index, subkind) in postcard::from_bytes::<Vec<(usize, Subkind)>>(rest)? {
+                layout.nodes.get_mut(index).ok_or(postcard::Error::DeserializeBadEncoding)?.subkind = Some(subkind);
+            }
+        }
+        Ok(layout)
     }
 
     /// Describes why a reader with these nodes would misread values of this layout, if it would.
@@ -143,11 +199,16 @@ impl Comparison<'_> {
                 (Some(Some(written)), Some(Some(read))) if written.kind.is_record() && read.kind.is_record() => {
                     run.owner = read.name.unwrap_or(run.owner);
                     check_positions(written, read, run.owner)?;
+                    if writer.is_exact && have_other_lengths(written, read) {
+                        return fields_differ(run.owner);
+                    }
                     self.expand(&mut run.written, &written.children);
                     self.expand(&mut run.read, &read.children);
                 }
                 (Some(Some(written)), _) if written.kind.is_record() => {
-                    self.expand(&mut run.written, &written.children)
+                    // A reader that expects a single value must not get the first of several fields.
+                    run.is_last &= !writer.is_exact || written.children.len() <= 1;
+                    self.expand(&mut run.written, &written.children);
                 }
                 (_, Some(Some(read))) if read.kind.is_record() => self.expand(&mut run.read, &read.children),
                 (Some(Some(written)), Some(Some(read))) => {
@@ -155,7 +216,8 @@ impl Comparison<'_> {
                     run.read.pop();
                     let (is_last, owner) = (run.is_last && run.read.is_empty(), read.name.unwrap_or(run.owner));
                     if !self.have_same_encoding(written, read, is_last, owner)? {
-                        return fields_differ(run.owner);
+                        let (written, read) = (written.kind.describe(written.subkind), read.kind.describe(read.subkind));
+                        return fields_differ(run.owner).map_err(|text| format!("{text}: {written} is read as {read}"));
                     }
                 }
                 (Some(Some(_)), None) | (None, Some(Some(_))) => return fields_differ(run.owner),
@@ -183,14 +245,17 @@ impl Comparison<'_> {
         match (written.kind, read.kind) {
             (Enum, Enum) => {
                 check_positions(written, read, owner)?;
+                check_variant_names(written, read, owner)?;
                 for (written, read) in written.children.iter().zip(&read.children) {
                     self.schedule(&[*written], &[*read], is_last, owner);
                 }
             }
             (Kind::Option, Kind::Option) => self.schedule(&written.children, &read.children, is_last, owner),
             (Seq | Map, Seq | Map) => self.schedule(&written.children, &read.children, false, owner),
+            (Any, _) | (_, Any) => {}
+            _ if self.writer.is_exact => return Ok((written.kind, written.subkind) == (read.kind, read.subkind)),
             // These may stand for each other, as a list of bytes does for a string.
-            (Any, _) | (_, Any) | (Bytes, Seq) | (Seq, Bytes) => {}
+            (Bytes, Seq) | (Seq, Bytes) => {}
             (Enum, Byte | Unsigned | Kind::Option) | (Byte | Unsigned | Kind::Option, Enum) => {}
             (written, read) => return Ok(written == read),
         }
@@ -198,15 +263,35 @@ impl Comparison<'_> {
     }
 }
 
+/// Returns whether both types are tuples or arrays, and one has more elements.
+fn have_other_lengths(written: &LayoutNode, read: &Node) -> bool {
+    let are_tuples = written.kind == Kind::Tuple && read.kind == Kind::Tuple && read.name.is_none();
+    are_tuples && written.children.len() != read.children.len()
+}
+
+/// Returns whether the writer and the reader have a name or an alias in common.
+fn share_name(hashes: &[NameHash], aliases: &[&str]) -> bool {
+    aliases.iter().any(|name| hashes.contains(&NameHash::of(name)))
+}
+
+/// Fails if the reader has another variant than the writer at one position.
+fn check_variant_names(written: &LayoutNode, read: &Node, owner: &str) -> Result<(), String> {
+    match written.names.iter().zip(&read.names).find(|(hashes, aliases)| !share_name(hashes, aliases)) {
+        Some((_, aliases)) => Err(format!(
+            "`{}` has replaced another variant of {owner}: if that was only renamed, add its name as a `#[serde(alias)]`",
+            aliases.join("` or `")
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Fails if the reader has a field or variant of the writer at another position.
 fn check_positions(written: &LayoutNode, read: &Node, owner: &str) -> Result<(), String> {
-    let matches =
-        |hashes: &[NameHash], aliases: &[&str]| aliases.iter().any(|name| hashes.contains(&NameHash::of(name)));
     for (position, hashes) in written.names.iter().enumerate() {
-        if read.names.get(position).is_some_and(|aliases| matches(hashes, aliases)) {
+        if read.names.get(position).is_some_and(|aliases| share_name(hashes, aliases)) {
             continue;
         }
-        if let Some(aliases) = read.names.iter().find(|aliases| matches(hashes, aliases)) {
+        if let Some(aliases) = read.names.iter().find(|aliases| share_name(hashes, aliases)) {
             return Err(format!("`{}` has moved within {owner}", aliases.join("` or `")));
         }
     }

@@ -6,7 +6,7 @@
 //! - `probe`, `schema`: what a type's `Deserialize` expects. `layout`: the schema as it travels, and its comparison.
 //! - `check`: a serializer that follows the schema. `encoding`: the choice between the two encodings.
 //! - `form`: how bytes tell their encoding.
-//! - `cbor`, `unknown_fields`: encoding by name, which entities always use.
+//! - `cbor`, `unknown_fields`: encoding by name, which entities always use. `round_trip`: its check by decoding.
 
 pub mod cbor;
 mod check;
@@ -14,6 +14,7 @@ mod encoding;
 mod form;
 mod layout;
 pub mod probe;
+mod round_trip;
 mod schema;
 mod unknown_fields;
 
@@ -24,5 +25,6 @@ pub use encoding::{
 };
 pub use erased_serde::Serialize as AnyValue;
 pub use form::{Form, Naming, layout_trailer};
+pub use round_trip::ReaderType;
 pub use schema::Schema;
 pub use unknown_fields::UnknownFields;

@@ -80,12 +80,27 @@ pub type Identity = (&'static str, &'static str);
 pub struct Finding {
     discovery: OnceCell<Discovery>,
     meaning: OnceCell<u64>,
+    /// Set if the type is a primitive one.
+    request: OnceCell<Request>,
+}
+
+/// How a primitive type asks a format for its value. It tells apart types that have the same [`Shape`].
+#[derive(Clone, Copy)]
+pub(crate) struct Request {
+    /// The name of the `Deserializer`'s method.
+    pub(crate) method: &'static str,
+    /// The path of the type's visitor.
+    pub(crate) visitor: &'static str,
 }
 
 impl Finding {
     /// The type at the end of the path.
     pub fn discovery(self) -> Option<Discovery> {
         self.discovery.into_inner()
+    }
+
+    pub(crate) fn request(&self) -> Option<Request> {
+        self.request.get().copied()
     }
 
     /// The outcome of [`ProbeStep::Identify`]. It is equal for all identifiers of one field or variant.
@@ -166,6 +181,12 @@ impl<'a> Probe<'a> {
         self.enter(None, &|| Shape::Primitive(name.to_owned())).map(drop)
     }
 
+    fn note_request(self, method: &'static str, visitor: &'static str) {
+        if let Probe::Follow { path: [], finding } = self {
+            finding.request.get_or_init(|| Request { method, visitor });
+        }
+    }
+
     fn visit_tuple<'de, V: Visitor<'de>>(
         self,
         identity: Option<Identity>,
@@ -202,6 +223,7 @@ fn to_strings(names: &[&str]) -> Vec<String> {
 macro_rules! primitives {
     ($($method:ident: $name:literal => $visit:ident($($placeholder:expr)?),)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeEnded> {
+            self.note_request(stringify!($method), type_name::<V>());
             self.enter_primitive($name)?;
             visitor.$visit($($placeholder)?)
         }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_codec::{
-    AnyValue, Check, DecodeError, EncodeError, Form, Names, Place, Schema, encode_by_name, encode_list_by_name,
-    layout_trailer, try_by_position,
+    AnyValue, Check, DecodeError, EncodeError, Form, Names, Place, ReaderType, Schema, encode_by_name,
+    encode_list_by_name, layout_trailer, try_by_position,
 };
 
 use super::{BufferMode, BufferModeGuard, CodecError, Data, Encoded, LiveValue};
@@ -34,24 +34,43 @@ impl Encoded {
         };
         let written = deep::with_retry(|| try_by_position::<T, _>(&value, Place::Alone, write));
         let written = written.map_err(|source| CodecError::TooDeep { type_name: type_name::<T>(), source })?;
-        finish(written, &value, Schema::of::<T>()).map_err(|error| encode_error(error, type_name::<T>()))
+        finish(written, &value, ReaderType::of::<T>()).map_err(|error| encode_error(error, type_name::<T>()))
+    }
+
+    /// Gives a value of a plain type `T` its layout too, for a reader that finds the value by a name. Does nothing if
+    /// the value would then exceed `nbytes_max`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_full_layout<T: Data>(self, nbytes_max: usize) -> Encoded {
+        let (Form::ByPosition { layout: None, .. }, Some(layout)) = (Form::of(&self.head), full_layout_of::<T>()) else {
+            return self;
+        };
+        let trailer = layout_trailer(layout, self.head.len());
+        if self.nbytes() + trailer.len() as u64 > nbytes_max as u64 {
+            return self;
+        }
+        Encoded { head: [&self.head[..], &trailer].concat().into(), buffers: self.buffers }
+    }
+}
+
+impl CodecError {
+    /// Returns whether a value was refused because it was written as another type.
+    #[doc(hidden)]
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, CodecError::Decode { source: CONFLICT, .. })
     }
 }
 
 /// A head by position with its buffers. `None` if it would be misread.
 type Written = Option<(Vec<u8>, Vec<Bytes>)>;
 
-fn finish(
-    written: postcard::Result<Written>,
-    value: &dyn AnyValue,
-    schema: &'static Schema,
-) -> Result<Encoded, EncodeError> {
+fn finish(written: postcard::Result<Written>, value: &dyn AnyValue, reader: ReaderType) -> Result<Encoded, EncodeError> {
     match written?.filter(|(head, _)| Form::of(head).naming().is_none()) {
         Some((mut head, buffers)) => {
-            append_layout(&mut head, schema.layout());
+            append_layout(&mut head, reader.schema().layout());
             Ok(Encoded { head: head.into(), buffers })
         }
-        None => Ok(Encoded { head: encode_by_name(schema, value, Names::IfNeeded)?.into(), buffers: Vec::new() }),
+        None => Ok(Encoded { head: encode_by_name(reader, value, Names::IfNeeded)?.into(), buffers: Vec::new() }),
     }
 }
 
@@ -67,6 +86,11 @@ fn append_layout(head: &mut Vec<u8>, layout: Option<&[u8]>) {
 /// The schema of a type, in which each [`Buffer`](super::Buffer) is plain bytes.
 pub(super) fn schema_of<T: DeserializeOwned>() -> &'static Schema {
     super::with_in_band_buffers(Schema::of::<T>)
+}
+
+/// The layout of any type, in which each [`Buffer`](super::Buffer) is plain bytes. `None` if it is too large.
+pub(super) fn full_layout_of<T: DeserializeOwned>() -> Option<&'static [u8]> {
+    super::with_in_band_buffers(|| Schema::of::<T>().full_layout())
 }
 
 /// As [`Encoded::write`], with the head of [`Encoded::checked`].
@@ -88,7 +112,7 @@ pub(super) fn write<T: Data>(value: &T, out: &mut dyn Write) -> Result<Vec<Bytes
             (Encoded::write(value, out)?, schema.layout().map(|layout| layout_trailer(layout, head_bytes)))
         }
         None => {
-            let head = encode_by_name(schema, value, Names::IfNeeded);
+            let head = encode_by_name(ReaderType::of::<T>(), value, Names::IfNeeded);
             (Vec::new(), Some(head.map_err(|error| encode_error(error, type_name))?))
         }
     };
@@ -156,15 +180,15 @@ impl ListEncoder {
     }
 
     pub(crate) fn finish(mut self) -> Result<Encoded, CodecError> {
-        let (elements, schemas): (Vec<_>, Vec<_>) =
+        let (elements, readers): (Vec<_>, Vec<_>) =
             self.checked.iter().filter_map(|element| element.as_checked()).unzip();
         if self.needs_names {
             let _scope = BufferModeGuard::enter(BufferMode::InBand);
-            let head = encode_list_by_name(schemas[0], &elements, Names::IfNeeded);
+            let head = encode_list_by_name(readers[0], &elements, Names::IfNeeded);
             let head = head.map_err(|error| encode_error(error, (*self.checked[0]).type_name()))?;
             return Ok(Encoded { head: head.into(), buffers: Vec::new() });
         }
-        append_layout(&mut self.head, schemas.first().and_then(|schema| schema.list_layout()));
+        append_layout(&mut self.head, readers.first().and_then(|reader| reader.schema().list_layout()));
         Ok(Encoded { head: self.head.into(), buffers: self.buffers })
     }
 }
@@ -190,8 +214,9 @@ pub(super) fn cause_of(error: DecodeError, type_name: &str) -> postcard::Error {
 
 pub(super) fn describe_cause(cause: &postcard::Error) -> String {
     match *cause {
-        CONFLICT => "they were written with other fields or variants, or with those in another order, which the log \
-                     names: use the same definition in both programs"
+        CONFLICT => "they were written as another type, or with other fields or variants, or with those in another \
+                     order, which the log names: use the same type in both programs, and give a renamed variant a \
+                     `#[serde(alias)]`"
             .to_owned(),
         NAMES_DIFFER => "its fields or variants do not fit those that were written, which the log names".to_owned(),
         _ => cause.to_string(),

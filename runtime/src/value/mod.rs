@@ -6,6 +6,7 @@
 
 mod buffer_writer;
 pub(crate) mod checked;
+mod output_type;
 // Public for the Python host, whose processes share values in the same way.
 #[doc(hidden)]
 pub mod shared;
@@ -19,8 +20,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use starling_codec::{AnyValue, Form, Schema};
+use starling_codec::{AnyValue, Form, ReaderType};
 
+pub use self::output_type::{OutputType, TaskOutput};
 use crate::deep::{self, TooDeep};
 use crate::size::{self, Refused};
 
@@ -51,7 +53,7 @@ pub enum CodecError {
         /// The cause.
         source: Refused,
     },
-    /// The bytes are not an encoding of the type, or another build has written them with other fields.
+    /// The bytes are not an encoding of the type, or they were written as another type.
     #[error("{nbytes} bytes are not an encoding of {type_name}: {}", checked::describe_cause(source))]
     Decode {
         /// The Rust type.
@@ -122,7 +124,7 @@ impl Encoded {
         let type_name = std::any::type_name::<T>();
         if let Form::ByPosition { layout: Some(_), .. } = Form::of(&self.head) {
             // The schema must not be read among the buffers.
-            checked::schema_of::<T>();
+            checked::full_layout_of::<T>();
         }
         let decoded = deep::with_retry(|| {
             // If there are no separate buffers, those of the value are in the head, as in a list that was put together
@@ -295,9 +297,9 @@ pub trait LiveValue: Send + Sync + 'static {
     fn type_name(&self) -> &'static str;
     /// Turns the value into an [`Any`], for downcasting.
     fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
-    /// The value and its schema, if its type is one that postcard may not carry.
+    /// The value and its type, if that is one that postcard may not carry.
     #[doc(hidden)]
-    fn as_checked(&self) -> Option<(&dyn AnyValue, &'static Schema)> {
+    fn as_checked(&self) -> Option<(&dyn AnyValue, ReaderType)> {
         None
     }
 }
@@ -334,9 +336,8 @@ impl<T: Data> LiveValue for T {
         self
     }
 
-    fn as_checked(&self) -> Option<(&dyn AnyValue, &'static Schema)> {
-        let schema = checked::schema_of::<T>();
-        schema.needs_check().then_some((self, schema))
+    fn as_checked(&self) -> Option<(&dyn AnyValue, ReaderType)> {
+        checked::schema_of::<T>().needs_check().then(|| (self as &dyn AnyValue, ReaderType::of::<T>()))
     }
 }
 

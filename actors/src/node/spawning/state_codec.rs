@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::{DecodeError, Form, Names, UnknownFields, cbor, encode_with_layout};
+use starling_codec::{DecodeError, EncodeError, Form, Names, UnknownFields, cbor, encode_with_layout};
 use starling_remote::{Actors, SNAPSHOT_BYTES_MAX};
 
 pub(super) struct StateCodec {
@@ -60,7 +60,10 @@ impl StateCodec {
     }
 
     fn encode_with<T: Serialize + DeserializeOwned>(&mut self, state: &T, names: Names) -> Result<Bytes, String> {
-        let encoded = encode_with_layout(state, names, SNAPSHOT_BYTES_MAX).map_err(|error| error.to_string())?;
+        let encoded = encode_with_layout(state, names, SNAPSHOT_BYTES_MAX).map_err(|error| match error {
+            EncodeError::ByName(reason) => reason,
+            error => error.to_string(),
+        })?;
         let Form::ByName { cbor, naming } = Form::of(&encoded) else { return Ok(encoded.into()) };
         let unknown_fields = match &self.last {
             Some(last) if last.cbor == cbor && Form::of(&last.snapshot).naming() == Some(naming) => {
@@ -124,6 +127,17 @@ mod tests {
         // A release without layouts reads it, and has written this.
         assert_eq!(postcard::from_bytes(&snapshot), Ok(First { debit: 1, credit: 2 }));
         assert_eq!(codec.decode(&Bytes::from_static(&[1, 2])), Ok(First { debit: 1, credit: 2 }));
+    }
+
+    #[tokio::test]
+    async fn a_plain_snapshot_is_not_read_as_another_type() {
+        let mut codec = StateCodec::new(actors().await, false);
+        let snapshot = codec.encode(&70_u64).unwrap();
+        let error = codec.decode::<i64>(&snapshot).unwrap_err().to_string();
+        assert!(error.contains("an unsigned integer is read as a signed integer"), "{error}");
+        assert_eq!(codec.decode(&snapshot), Ok(70_u64));
+        // Earlier releases have stored plain states without a layout.
+        assert_eq!(codec.decode(&Bytes::from_static(&[70])), Ok(70_u64));
     }
 
     #[tokio::test]

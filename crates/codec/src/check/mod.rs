@@ -68,7 +68,8 @@ impl Check {
     }
 
     /// Fails, with the reason, if CBOR would change the value.
-    pub(crate) fn vet_for_cbor(mut self, value: &dyn erased_serde::Serialize) -> Result<(), &'static str> {
+    #[inline]
+    pub(crate) fn vet_for_cbor<V: Serialize + ?Sized>(mut self, value: &V) -> Result<(), &'static str> {
         // The encoding itself reports the other errors, with their texts.
         let _ = self.run::<_, _, true>(value, postcard::ser_flavors::Size::default());
         self.refusal.map_or(Ok(()), Err)

@@ -13,7 +13,7 @@ use super::{Check, MISMATCH, Place, WrittenVariant};
 use crate::layout::Kind;
 use crate::schema::Node;
 
-const NESTED_NULL: &str = "it has a `Some` around `None` or `()`, which would arrive as `None`";
+const NESTED_NULL: &str = "it has `Some(None)` or `Some(())`, which would arrive as `None`: use an enum";
 const TOO_DEEP: &str = "it nests too deeply";
 const UNREAD_NAME: &str = "it writes a name that it does not read, as with a `rename` for one direction";
 const SKIPPED_ELEMENT: &str = "a tuple struct or variant in it skips a field in one direction only: name its fields";

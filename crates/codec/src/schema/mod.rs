@@ -16,8 +16,8 @@ use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 
 use crate::check::WrittenVariant;
-use crate::layout::{Kind, Layout};
-use crate::probe::{ProbeFn, probe};
+use crate::layout::{Kind, Layout, Subkind};
+use crate::probe::{ELEMENTS_MAX, ProbeFn, probe};
 
 /// The largest layout that follows a value, in bytes.
 const LAYOUT_BYTES_MAX: usize = 16 * 1024;
@@ -27,13 +27,17 @@ const VERDICTS_MAX: usize = 16;
 const RECENT_SCHEMAS: usize = 32;
 
 /// The schema of one type. It lasts as long as the process.
-#[derive(Default)]
 pub struct Schema {
+    probe: ProbeFn,
     /// The first is the root, and recursive types are cycles. Empty for a built-in type.
     pub(crate) nodes: Vec<Node>,
+    /// The nodes of a built-in type. They are read only once the type meets a layout.
+    built_in_nodes: OnceLock<Vec<Node>>,
+    /// True if serde may read a part of the type through a buffer, behind which the probe cannot see.
+    pub(crate) needs_round_trip: bool,
     /// The variants that are known to arrive as themselves, although the reader does not list their names.
     pub(crate) verified_variants: RwLock<BTreeSet<WrittenVariant>>,
-    pub(crate) layout: Option<Vec<u8>>,
+    layout: OnceLock<Option<Vec<u8>>>,
     list_layout: OnceLock<Option<Vec<u8>>>,
     verdicts: Mutex<Vec<Verdict>>,
 }
@@ -41,6 +45,9 @@ pub struct Schema {
 /// A type in a schema.
 pub(crate) struct Node {
     pub(crate) kind: Kind,
+    pub(crate) subkind: Option<Subkind>,
+    /// True if the type belongs to serde's `flatten`, `tag` or `untagged`.
+    is_buffered: bool,
     /// The name of a struct or enum, without its path.
     pub(crate) name: Option<&'static str>,
     /// For each field or variant, its name and its aliases.
@@ -92,8 +99,16 @@ impl Schema {
         }
         // This runs the program's code, so the lock is not held.
         let nodes = if built_in::is_built_in(type_name) { Vec::new() } else { reader::read_nodes(probe) };
-        let mut schema = Schema { nodes, ..Schema::default() };
-        schema.layout = schema.encode_layout(Layout::of);
+        let schema = Schema {
+            probe,
+            needs_round_trip: nodes.iter().any(|node| node.is_buffered || node.has_unknown_child()),
+            nodes,
+            built_in_nodes: OnceLock::new(),
+            verified_variants: RwLock::default(),
+            layout: OnceLock::new(),
+            list_layout: OnceLock::new(),
+            verdicts: Mutex::default(),
+        };
         SCHEMAS.write().entry(id).or_insert_with(|| Box::leak(Box::new(schema)))
     }
 
@@ -103,36 +118,52 @@ impl Schema {
         self.nodes.first().is_some_and(|root| root.needs_check)
     }
 
-    /// The layout that should follow a value. `None` if the type needs none, or if it is too large.
+    /// The layout that should follow an argument or a result of a task. A plain type gets none, since the task's
+    /// signature names it.
+    #[inline]
     pub fn layout(&self) -> Option<&[u8]> {
-        self.layout.as_deref()
+        if self.needs_check() { self.full_layout() } else { None }
+    }
+
+    /// The layout of any type, also of a plain one such as `u64`. `None` if it is too large.
+    pub fn full_layout(&self) -> Option<&[u8]> {
+        let nodes = self.all_nodes();
+        self.layout.get_or_init(|| encode_layout(&Layout::of(nodes))).as_deref()
     }
 
     /// As [`layout`](Schema::layout), for a list of this type.
     pub fn list_layout(&self) -> Option<&[u8]> {
-        self.list_layout.get_or_init(|| self.encode_layout(Layout::of_list)).as_deref()
+        let encode = || if self.needs_check() { encode_layout(&Layout::of_list(&self.nodes)) } else { None };
+        self.list_layout.get_or_init(encode).as_deref()
     }
 
-    fn encode_layout(&self, layout_of: fn(&[Node]) -> Layout) -> Option<Vec<u8>> {
-        let layout = self.needs_check().then(|| layout_of(&self.nodes))?;
-        postcard::to_stdvec(&layout).ok().filter(|bytes| bytes.len() <= LAYOUT_BYTES_MAX)
+    /// The nodes, also those of a built-in type.
+    fn all_nodes(&self) -> &[Node] {
+        if !self.nodes.is_empty() {
+            return &self.nodes;
+        }
+        self.built_in_nodes.get().unwrap_or_else(|| {
+            // The type's code may decode values itself, so it does not run within the initialization.
+            let nodes = reader::read_nodes(self.probe);
+            self.built_in_nodes.get_or_init(|| nodes)
+        })
     }
 
     /// Describes why this type would misread the values of a writer with this layout, if it would.
-    pub(crate) fn find_conflict(&self, written: &[u8]) -> Option<String> {
-        if self.nodes.is_empty() || self.layout.as_deref() == Some(written) {
+    pub fn find_conflict(&self, written: &[u8]) -> Option<String> {
+        if self.full_layout() == Some(written) {
             return None;
         }
         let mut verdicts = self.verdicts.lock();
         if let Some(verdict) = verdicts.iter().find(|verdict| verdict.layout == written) {
             return verdict.conflict.clone();
         }
-        let conflict = match postcard::from_bytes::<Layout>(written) {
-            Ok(layout) if written.len() <= LAYOUT_BYTES_MAX => layout.find_conflict(&self.nodes),
+        let conflict = match Layout::decode(written) {
+            Ok(layout) if written.len() <= LAYOUT_BYTES_MAX => layout.find_conflict(self.all_nodes()),
             _ => return Some("the layout that follows it is malformed".to_owned()),
         };
         if let Some(conflict) = &conflict {
-            tracing::warn!(conflict, "refusing values of another build");
+            tracing::warn!(conflict, "refusing values of another type");
         }
         if verdicts.len() == VERDICTS_MAX {
             verdicts.remove(0);
@@ -147,7 +178,17 @@ impl Schema {
     }
 }
 
+fn encode_layout(layout: &Layout) -> Option<Vec<u8>> {
+    layout.encode().ok().filter(|bytes| bytes.len() <= LAYOUT_BYTES_MAX)
+}
+
 impl Node {
+    /// The later elements of a long array do not count, since they have the type of the first.
+    fn has_unknown_child(&self) -> bool {
+        let probed = if self.kind == Kind::Tuple { ELEMENTS_MAX } else { usize::MAX };
+        self.children.iter().take(probed).any(Option::is_none)
+    }
+
     /// The position of the field or variant with this name, which is probably at `expected`.
     #[inline]
     pub(crate) fn position_of(&self, name: &str, expected: usize) -> Option<usize> {

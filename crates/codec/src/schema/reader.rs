@@ -4,8 +4,8 @@ use std::collections::{HashMap, VecDeque};
 
 use super::Node;
 use super::built_in::is_built_in;
-use crate::layout::Kind;
-use crate::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, Identifier, NODES_MAX, ProbeFn, ProbeStep, Shape};
+use crate::layout::{Kind, Subkind};
+use crate::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, Identifier, NODES_MAX, ProbeFn, ProbeStep, Request, Shape};
 
 /// A longer tuple is unknown.
 const TUPLE_LENGTH_MAX: usize = 256;
@@ -23,8 +23,8 @@ pub(super) fn read_nodes(probe: ProbeFn) -> Vec<Node> {
 struct Reader {
     probe: ProbeFn,
     nodes: Vec<Node>,
-    /// The indices of the primitive and named types.
-    indices: HashMap<Discovery, u32>,
+    /// The indices of the primitive and named types, by what was found, its subkind, and whether it is buffered.
+    indices: HashMap<(Discovery, Option<Subkind>, bool), u32>,
     pending: VecDeque<PendingNode>,
 }
 
@@ -37,10 +37,13 @@ struct PendingNode {
 impl Reader {
     /// Adds the type at the end of a path, and returns its index.
     fn add(&mut self, path: Vec<ProbeStep>) -> Option<u32> {
-        let discovery = (self.probe)(&path).discovery()?;
-        if let Some(index) = self.indices.get(&discovery) {
+        let finding = (self.probe)(&path);
+        let (subkind, is_buffered) = (finding.request().and_then(subkind_of), finding.request().is_some_and(is_buffered));
+        let key = (finding.discovery()?, subkind, is_buffered);
+        if let Some(index) = self.indices.get(&key) {
             return Some(*index);
         }
+        let discovery = &key.0;
         let index = self.nodes.len();
         if index >= NODES_MAX || path.len() > DEPTH_MAX {
             return None;
@@ -58,13 +61,15 @@ impl Reader {
             && discovery.identity.is_some_and(|(_, visitor)| !is_built_in(visitor));
         self.nodes.push(Node {
             kind,
+            subkind,
+            is_buffered,
             name: discovery.identity.map(|(name, _)| name),
             names,
             children: vec![None; child_count],
             needs_check: has_own_fields || kind == Kind::Any,
         });
         if discovery.identity.is_some() || matches!(discovery.shape, Shape::Primitive(_)) {
-            self.indices.insert(discovery, index as u32);
+            self.indices.insert(key, index as u32);
         }
         self.pending.push_back(PendingNode { index, path });
         Some(index as u32)
@@ -124,6 +129,27 @@ fn kind_of(shape: &Shape) -> Kind {
         Shape::Tuple(_) => Kind::Tuple,
         Shape::Struct(_) => Kind::Struct,
         Shape::Enum(_) => Kind::Enum,
+    }
+}
+
+fn subkind_of(request: Request) -> Option<Subkind> {
+    match request.method {
+        "deserialize_bool" => Some(Subkind::Bool),
+        "deserialize_char" => Some(Subkind::Char),
+        "deserialize_str" | "deserialize_string" => Some(Subkind::String),
+        "deserialize_byte_buf" if request.visitor.starts_with("starling_runtime::") => Some(Subkind::Buffer),
+        _ => None,
+    }
+}
+
+/// A struct with `flatten` and an adjacently tagged enum ask for an identifier. Other tagged and untagged enums ask for
+/// anything, with a visitor of serde's. Types such as `Decimal` and `serde_json::Value` have visitors of their own.
+fn is_buffered(request: Request) -> bool {
+    let visitor_crate = request.visitor.split("::").next();
+    match request.method {
+        "deserialize_identifier" => true,
+        "deserialize_any" => matches!(visitor_crate, Some("serde" | "serde_core" | "serde_with")),
+        _ => false,
     }
 }
 

@@ -92,7 +92,7 @@ impl UnknownFields {
 }
 
 /// A map that no struct, enum or typed map can read, since its keys have different types.
-fn value_of_no_type() -> Value {
+pub(crate) fn value_of_no_type() -> Value {
     Value::Map(vec![(Value::Array(Vec::new()), Value::Null), (Value::Bool(true), Value::Null)])
 }
 
