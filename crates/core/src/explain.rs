@@ -13,6 +13,10 @@ use crate::task_state::TaskState;
 /// The maximum number of inputs or workers that an explanation lists. The rest are only counted.
 pub const NAMED_MAX: usize = 16;
 
+/// The `resource` of an [`ObstacleKind::Lacks`] for a worker of another build than the client's. Its `total` is 1 if the
+/// worker is idle. Clients of protocol 15 display it like a missing function.
+const CLIENT_BUILD: &str = "the client's build";
+
 /// A task's state at this moment, and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
@@ -86,6 +90,16 @@ pub enum ObstacleKind {
 }
 
 impl ObstacleKind {
+    /// The obstacle of a worker that could run the task, if no worker had the client's build.
+    pub(crate) fn other_build(is_idle: bool) -> ObstacleKind {
+        ObstacleKind::Lacks { resource: CLIENT_BUILD.to_owned(), needed: 0, total: is_idle.into() }
+    }
+
+    /// True if the worker is idle, and gets no task only because of its build.
+    pub(crate) fn is_idle_other_build(&self) -> bool {
+        *self == ObstacleKind::other_build(true)
+    }
+
     /// True if the obstacle is due to recent failures on the worker. It ends by itself.
     pub fn is_suspicion(&self) -> bool {
         matches!(self.clone().into(), ObstacleReason::Avoided | ObstacleReason::Quarantined)
@@ -184,7 +198,13 @@ impl fmt::Display for Explanation {
             }
             Why::Queued { queue_len, next, obstacles, more } => {
                 let has_suspects = obstacles.iter().any(|obstacle| obstacle.what.is_suspicion());
-                let verb_phrase = if has_suspects { "takes it now" } else { "has capacity for it" };
+                let verb_phrase = if obstacles.iter().any(|obstacle| obstacle.what.is_idle_other_build()) {
+                    "of the client's build takes it now"
+                } else if has_suspects {
+                    "takes it now"
+                } else {
+                    "has capacity for it"
+                };
                 write!(f, " is queued: its inputs are there, and no worker {verb_phrase}")?;
                 write!(f, "\n  {queue_len} tasks are in its queue")?;
                 if let Some(next) = next {
@@ -252,6 +272,10 @@ impl fmt::Display for ObstacleKind {
                 write!(f, "has {processing} tasks, which are expected to take {} ms", occupancy_us / 1000)
             }
             ObstacleKind::Restricted => write!(f, "is not one of the workers that the task is restricted to"),
+            ObstacleKind::Lacks { resource, needed: 0, total } if resource == CLIENT_BUILD => {
+                let state = if *total > 0 { "is idle, but runs" } else { "runs" };
+                write!(f, "{state} another build than the client: the task waits for a worker of the client's build")
+            }
             ObstacleKind::Lacks { resource, needed: 0, .. } => {
                 write!(f, "does not run {resource}, which the task needs")
             }

@@ -12,7 +12,8 @@ use smallvec::SmallVec;
 use crate::allocation::CORES;
 use crate::ids::{KindId, TaskId};
 
-/// One task as its client describes it. The scheduler does not read the payload, which holds the encoded arguments.
+/// One task as its client describes it. Of the payload, the scheduler reads only the
+/// [callees](crate::protocol::callees_of) behind the encoded arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// The task's id, with the next free index of its job.

@@ -19,6 +19,7 @@ pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
         ClientMessage::SetWeight { .. }
         | ClientMessage::OfferResend { .. }
         | ClientMessage::DeclareFunctions { .. }
+        | ClientMessage::DeclareBuild { .. }
         | ClientMessage::Trace { .. }
         | ClientMessage::FireAndForget { .. } => Some("submit"),
     }

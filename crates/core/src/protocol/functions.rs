@@ -52,3 +52,13 @@ pub fn missing_inner_function(kind: KindId) -> FailureCause {
     let message = format!("the function {kind:?} {NOT_IN_BINARY}: start a worker from the program that submits it");
     FailureCause::Error { message, sources: Vec::new() }
 }
+
+/// The failure of a built-in task whose closure has another type of items on its worker than in its client. Like
+/// [`missing_inner_function`], it makes the scheduler try another build.
+pub fn other_item_type(closure: &str, type_name: &str, conflict: &str) -> FailureCause {
+    let message = format!(
+        "the client's layout of {type_name}, the items of {closure}, {NOT_IN_BINARY} ({conflict}): restart the workers \
+         with the client's build"
+    );
+    FailureCause::Error { message, sources: Vec::new() }
+}

@@ -11,7 +11,7 @@ use crate::share::Weight;
 use crate::wire::WorkerInfo;
 use crate::worker::{self, PinChange};
 
-use super::{ClientMessage, ClientReply, KindDifference, LedgerEntry, WorkerMessage, WorkerOrder};
+use super::{BuildInfo, ClientMessage, ClientReply, KindDifference, LedgerEntry, WorkerMessage, WorkerOrder};
 
 /// An input of the scheduler. Recordings contain these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +50,8 @@ pub enum Input {
     OfProtocol(u32),
     /// Precedes the [`Input::WorkerJoined`] of a worker whose functions differ from the scheduler's. Since protocol 15.
     WorkerKinds { worker: WorkerId, difference: KindDifference },
+    /// Precedes the [`Input::WorkerJoined`] of a worker that has announced its build. Since protocol 16.
+    WorkerBuild { worker: WorkerId, build: Arc<BuildInfo> },
 }
 
 /// An item of a recording.

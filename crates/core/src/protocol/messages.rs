@@ -11,7 +11,7 @@ use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, KindInfo, PinKind, ToClient, ToWorker};
 
 use super::fingerprints::{OutputFingerprint, StaleAttempts, VersionReport, VersionUpdate};
-use super::{ExchangeEvent, ExchangeStats, SetMember, TaskExplanation, W3cContext};
+use super::{BuildInfo, ExchangeEvent, ExchangeStats, SetMember, TaskExplanation, W3cContext};
 
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +60,8 @@ pub enum ClientMessage {
     /// This task and the job's later ones belong to this trace, or to none. It has no reply. The scheduler's actor keeps
     /// it from the state machine and from recordings. Since protocol 15.
     Trace { first: TaskId, context: Option<Box<W3cContext>> },
+    /// The jobs that the client opens or resumes from now on come from this build. It has no reply. Since protocol 16.
+    DeclareBuild { build: Arc<BuildInfo> },
 }
 
 /// A message from the scheduler to a client.

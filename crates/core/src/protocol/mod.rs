@@ -13,6 +13,7 @@
 //! at the end of its enum, and is sent only to a peer whose protocol has it. The enums are exhaustive, so that the
 //! compiler finds every place that has to handle a new variant.
 
+mod builds;
 mod entities;
 mod exchanges;
 mod explanation;
@@ -27,13 +28,14 @@ pub(crate) mod stored_weight;
 mod tests;
 mod trace;
 
+pub use self::builds::{BuildId, BuildInfo, append_callees, callees_of};
 pub use self::entities::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview};
 pub use self::exchanges::{ExchangeEvent, ExchangeStats};
 pub use self::explanation::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
 pub use self::fingerprints::{
     OutputFingerprint, OutputVersion, StaleAttempts, VersionLog, VersionReport, VersionUpdate,
 };
-pub use self::functions::{KindDifference, is_built_in, lacks_inner_function, missing_inner_function};
+pub use self::functions::{KindDifference, is_built_in, lacks_inner_function, missing_inner_function, other_item_type};
 pub(crate) use self::input_sets::expand_assignment;
 pub use self::input_sets::{INPUT_SET, INPUT_SET_NAME, SetMember};
 pub use self::ledger::{GivenUpActor, LedgerEntry, LedgerState, SnapshotFloor, TableBatch};

@@ -32,7 +32,7 @@ use smallvec::SmallVec;
 
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, Term, Time, WorkerId};
-use crate::protocol::{ClientMessage, Input, InputItem, WorkerMessage};
+use crate::protocol::{ClientMessage, Input, InputItem, WorkerMessage, append_callees, callees_of};
 use crate::scheduler::{Config, Scheduler};
 use crate::spec::{TaskOptions, TaskSpec};
 use crate::wire::{FromClient, FromWorker, INLINE_RESULT_BYTES_MAX, KindInfo, PROTOCOL_VERSION};
@@ -282,6 +282,14 @@ impl Encoder {
     /// The short form of a frequent message, without bytes that no decision depends on.
     fn client_entry<'a>(&self, client: ClientId, message: &'a FromClient) -> Option<RecordEntry<'a>> {
         match message {
+            // The short form has no place for callees.
+            FromClient::Submit { job, token, kinds, tasks }
+                if tasks.iter().any(|spec| callees_of(&spec.payload).next().is_some()) =>
+            {
+                let tasks = tasks.iter().map(without_arguments).collect();
+                let message = FromClient::Submit { job: *job, token: *token, kinds: kinds.clone(), tasks }.into();
+                Some(RecordEntry::Input(Cow::Owned(Input::FromClient { client, message })))
+            }
             FromClient::Submit { job, token, kinds, tasks } => {
                 let mut ids = TaskIdCoder { first_job: self.first_job, next: TaskId::new(*job, 0) };
                 Some(RecordEntry::Submit {
@@ -326,6 +334,13 @@ impl Encoder {
             options: Some(&spec.options).filter(|options| **options != TaskOptions::default()).cloned(),
         }
     }
+}
+
+/// The task with only its callees as its payload.
+fn without_arguments(spec: &TaskSpec) -> TaskSpec {
+    let mut payload = Vec::new();
+    append_callees(&mut payload, &callees_of(&spec.payload).collect::<Vec<KindId>>());
+    TaskSpec { payload: payload.into(), ..spec.clone() }
 }
 
 /// Appends a value's encoding. All types that are written here can be encoded.

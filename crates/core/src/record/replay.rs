@@ -350,6 +350,9 @@ impl Replay {
                 pluralize(difference.missing.len(), "function"),
                 difference.extra.len()
             ),
+            Input::WorkerBuild { worker, build } => {
+                format!("worker {} runs build {:016x}", worker.number(), build.id.0)
+            }
             Input::WorkerJoined { worker, info, .. } if info.name.is_empty() => {
                 format!("worker {} joined", worker.number())
             }
@@ -433,6 +436,7 @@ impl Input {
             | Input::FromClient { .. }
             | Input::OfProtocol(_)
             | Input::WorkerKinds { .. }
+            | Input::WorkerBuild { .. }
             | Input::WorkerJoined { .. }
             | Input::WorkerLost { .. }
             | Input::ClientJoined { .. }
@@ -531,6 +535,7 @@ fn describe_from_client(message: &ClientMessage) -> String {
         ClientMessage::StopCalls { job } => format!("stopped the unneeded calls of job {}", job.0),
         ClientMessage::FinishingWorkers { .. } => "asked which workers are finishing calls".to_owned(),
         ClientMessage::DeclareFunctions { kinds } => format!("declared {}", pluralize(kinds.len(), "function")),
+        ClientMessage::DeclareBuild { build } => format!("runs build {:016x}", build.id.0),
         ClientMessage::Trace { .. } => "named the trace of its next tasks".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
         ClientMessage::FireAndForget { tasks } => {

@@ -3,20 +3,21 @@
 //! A function that some worker lacks is a capability in the [class](super::classes) of its tasks. While all workers
 //! have the functions of the scheduler's binary, no task has such a class.
 //!
-//! Batches and the stages of collections call further functions, which only their payloads name. If a worker reports
-//! that it lacks one, the task runs again on another build, without using a retry. It fails when no build is left, or
-//! later if it is [stranded](super::stranded).
+//! Batches and the stages of collections call further functions. If a worker reports that it lacks one, or that its
+//! items have another layout, the task runs again on another build, without using a retry. It fails when no build is
+//! left, or later if it is [stranded](super::stranded).
 
 use std::sync::Arc;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{KindId, TaskId, WorkerId};
-use crate::protocol::{KindDifference, Outputs, V15, WorkerOrder, is_built_in, lacks_inner_function};
+use crate::protocol::{BuildInfo, KindDifference, Outputs, V15, WorkerOrder, is_built_in, lacks_inner_function};
 use crate::spec::TaskSpec;
 use crate::wire::{KindInfo, WorkerInfo};
 
 use super::Scheduler;
 use super::classes::{Class, ClassId};
+use super::client_builds::ClientNeeds;
 use super::cluster_state::ClusterState;
 use super::kinds::{EXTRA_KINDS_MAX, KindTable};
 use super::pool::PoolSlot;
@@ -32,6 +33,8 @@ pub(super) struct Build {
     pub(super) missing: Vec<u32>,
     /// The worker's functions that the scheduler's binary lacks.
     pub(super) extra: Vec<u32>,
+    /// `None` if the worker has only built-in functions, or speaks protocol 15.
+    pub(super) info: Option<Arc<BuildInfo>>,
 }
 
 /// A function that not every worker may have, by its number.
@@ -65,14 +68,16 @@ pub(super) struct BuildNeeds {
     /// The task's function, if it is or was not on every worker.
     pub(super) function: Option<Function>,
     /// The builds that have lacked a function which the task calls, in ascending order.
-    unfit: Vec<Arc<Build>>,
+    pub(super) unfit: Vec<Arc<Build>>,
     /// The error that the last of them has reported, which names that function.
     pub(super) complaint: Option<Arc<str>>,
+    /// What it takes to run the client's code. [`BuildNeeds::are_met_by`] leaves this out.
+    pub(super) client: ClientNeeds,
 }
 
 impl BuildNeeds {
     pub(super) fn is_empty(&self) -> bool {
-        self.function.is_none() && self.unfit.is_empty()
+        self.function.is_none() && self.unfit.is_empty() && self.client.is_empty()
     }
 
     pub(super) fn has_tried_builds(&self) -> bool {
@@ -87,7 +92,8 @@ impl BuildNeeds {
     pub(super) fn lacking_in(&self, build: &Arc<Build>, kinds: &KindTable) -> Option<String> {
         match self.function.filter(|function| !build.has(*function)) {
             Some(function) => Some(kinds.name(function.number())),
-            None => self.unfit.contains(build).then(|| "a closure or a batched function".to_owned()),
+            None if self.unfit.contains(build) => Some("a closure or a batched function".to_owned()),
+            None => self.client.edited_in(build).map(|kind| format!("the client's body of {}", kinds.name_of_id(kind))),
         }
     }
 }
@@ -111,12 +117,14 @@ impl Scheduler {
         protocol: u32,
         effects: &mut Outputs,
     ) -> Arc<Build> {
+        let announced_build = self.announced_build.take().filter(|(announced, _)| *announced == worker);
+        let build_info = announced_build.map(|(_, build)| self.cluster.pool_builds.intern(build));
         let announced = self.announced_kinds.take().filter(|(announced, _)| *announced == worker);
         let Some((_, difference)) = announced else {
             self.cluster.build_changes.note(self.cluster.now, &Build::default());
-            return Arc::default();
+            return Arc::new(Build { info: build_info, ..Build::default() });
         };
-        let build = self.cluster.kinds.build_of(&difference);
+        let build = Build { info: build_info, ..self.cluster.kinds.build_of(&difference) };
         if let Some(problem) = self.cluster.kinds.problem_of(&build, &difference) {
             let text = format!("worker {} (node {}) {problem}", info.name, info.node);
             if protocol >= V15 {
@@ -157,11 +165,16 @@ impl ClusterState {
     #[inline]
     pub(super) fn retain_class(&mut self, spec: &TaskSpec, kind: u32) -> ClassId {
         let function = self.kinds.restriction(kind);
-        if function.is_none() && spec.options.requirements.is_none() {
+        let job_build = self.jobs.job(spec.task.job).and_then(|job| job.build.as_ref());
+        let client = job_build
+            .filter(|build| build.excludes_workers())
+            .map(|build| build.needs_of(self.kinds.id(kind), &spec.payload))
+            .filter(|needs| !needs.is_empty());
+        if function.is_none() && client.is_none() && spec.options.requirements.is_none() {
             return ClassId::ANY;
         }
         let requirements = spec.options.requirements.clone().unwrap_or_default();
-        let needs = BuildNeeds { function, ..BuildNeeds::default() };
+        let needs = BuildNeeds { function, client: client.unwrap_or_default(), ..BuildNeeds::default() };
         self.classes.retain((requirements, Vec::new(), needs), self.rules, &self.pool)
     }
 
@@ -188,12 +201,17 @@ impl ClusterState {
             }
         }
         for (task, needs) in affected {
-            if let Some(&StateData::Queued { queue_id }) = self.jobs.get(task).map(|record| &record.state) {
-                self.make_ready(task);
-                self.leave_queue(task, queue_id);
-            }
-            self.set_needs(task, needs);
+            self.change_needs(task, needs);
         }
+    }
+
+    /// Moves a task to the class of its requirements with these needs. A queued task is placed again.
+    pub(super) fn change_needs(&mut self, task: TaskId, needs: BuildNeeds) {
+        if let Some(&StateData::Queued { queue_id }) = self.jobs.get(task).map(|record| &record.state) {
+            self.make_ready(task);
+            self.leave_queue(task, queue_id);
+        }
+        self.set_needs(task, needs);
     }
 
     /// Keeps a task that was just unassigned from this worker off the worker's build, if it has failed for lack of a
@@ -224,7 +242,7 @@ impl ClusterState {
         true
     }
 
-    fn needs_of(&self, record: &SchedulerTask) -> BuildNeeds {
+    pub(super) fn needs_of(&self, record: &SchedulerTask) -> BuildNeeds {
         self.classes.get(record.class).map(|class| class.needs.clone()).unwrap_or_default()
     }
 

@@ -3,7 +3,8 @@
 //! Unrestricted tasks are in [`ClassId::ANY`] and are not handled here. A restricted task that cannot be assigned waits
 //! in its class's queue, to avoid head-of-line blocking in the shared queues. A class that needs only capabilities uses
 //! the shared queues as long as every worker has them. A class may also exclude the workers on which its tasks have
-//! [failed](super::failures), and those whose [build](super::builds) lacks a function.
+//! [failed](super::failures), those whose [build](super::builds) lacks a function, and those that would not run the
+//! [client's code](super::client_builds).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub(super) struct Class {
     pub(super) avoided: Vec<WorkerId>,
     /// What a worker's build must have.
     pub(super) needs: BuildNeeds,
+    /// True if only workers of the client's build may run the tasks, because one of them is able to.
+    is_confined: bool,
     /// The worker restrictions to match as node id prefixes: no worker had that name when the class was created.
     id_prefixes: Vec<String>,
     /// The number of tasks in this class.
@@ -94,8 +97,23 @@ impl Class {
             && self.is_capable(worker)
     }
 
-    /// True if the worker has the functions and the resources.
+    /// True if the worker restrictions, if there are any, name this worker or allow others.
+    pub(super) fn permits(&self, info: &WorkerInfo) -> bool {
+        self.requirements.workers.is_empty() || self.requirements.allow_other_workers || self.is_named(info)
+    }
+
+    /// True if the tasks are confined to the client's build, and this worker has another one.
+    pub(super) fn excludes_build_of(&self, worker: &PoolWorker) -> bool {
+        self.is_confined && !self.needs.client.prefers(&worker.build)
+    }
+
+    /// True if the worker has the functions and the resources, and its build may run the client's code.
     fn is_capable(&self, worker: &PoolWorker) -> bool {
+        self.has_means(worker) && self.needs.client.admits(worker) && !self.excludes_build_of(worker)
+    }
+
+    /// True if the worker has the functions and the resources.
+    pub(super) fn has_means(&self, worker: &PoolWorker) -> bool {
         let resources = &self.requirements.resources;
         self.needs.are_met_by(&worker.build)
             && resources
@@ -105,6 +123,20 @@ impl Class {
 
     fn is_met_by_all(&self, workers: usize) -> bool {
         self.unnamed.len() == workers && self.requirements.are_only_capabilities()
+    }
+
+    /// Lists the workers from scratch. Returns true if the lists have changed. Avoided workers count for the confinement,
+    /// so that a retry does not escape to another build.
+    fn list_workers(&mut self, pool: &WorkerPool) -> bool {
+        self.is_confined = pool.iter().any(|(_, worker)| {
+            self.needs.client.prefers(&worker.build)
+                && !worker.is_retiring
+                && self.permits(&worker.info)
+                && self.has_means(worker)
+        });
+        let (named, unnamed) = (std::mem::take(&mut self.named), std::mem::take(&mut self.unnamed));
+        pool.iter().for_each(|(slot, worker)| self.add_worker(slot, worker));
+        named != self.named || unnamed != self.unnamed
     }
 
     fn add_worker(&mut self, slot: PoolSlot, worker: &PoolWorker) {
@@ -224,13 +256,14 @@ impl ClassTable {
             slots: requirements.slots(),
             avoided: avoided.clone(),
             needs: needs.clone(),
+            is_confined: false,
             id_prefixes: id_prefixes.cloned().collect(),
             tasks: 0,
             named: Vec::new(),
             unnamed: Vec::new(),
             queue: JobQueues::default(),
         };
-        pool.iter().for_each(|(slot, worker)| class.add_worker(slot, worker));
+        class.list_workers(pool);
         let id = self.free_ids.pop().unwrap_or_else(|| {
             self.classes.push(None);
             ClassId(self.classes.len() as u32)
@@ -264,6 +297,17 @@ impl ClassTable {
 
     pub(super) fn remove_worker(&mut self, slot: PoolSlot) {
         self.classes.iter_mut().flatten().for_each(|class| class.remove_worker(slot));
+    }
+
+    /// Lists the workers of the classes that follow their client's build again, and returns those that have changed.
+    pub(super) fn relist_workers(&mut self, pool: &WorkerPool) -> Vec<ClassId> {
+        let mut changed = Vec::new();
+        for (class, number) in self.classes.iter_mut().zip(1..) {
+            if class.as_mut().is_some_and(|class| !class.needs.client.is_empty() && class.list_workers(pool)) {
+                changed.push(ClassId(number));
+            }
+        }
+        changed
     }
 
     /// Updates the list of classes with a queue. Call this after a change of the class's queue.

@@ -41,6 +41,7 @@ impl Scheduler {
         self.stream.end(client);
         self.admission.nested_clients.remove(&client);
         self.resending.clients.remove(&client);
+        self.client_builds.remove(&client);
         self.recovery.forget_client(client);
         for job in self.clients.remove(&client).unwrap_or_default() {
             self.detach_client(job, effects);
@@ -108,6 +109,9 @@ impl Scheduler {
             ClientMessage::DeclareFunctions { kinds } => {
                 kinds.iter().for_each(|info| self.cluster.kinds.learn(info.kind, Some(&info.name)));
             }
+            ClientMessage::DeclareBuild { build } => {
+                self.client_builds.insert(client, self.cluster.pool_builds.intern(build));
+            }
             ClientMessage::LetWritesFinish { .. } | ClientMessage::Trace { .. } => {}
             ClientMessage::OfferResend { .. } => drop(self.resending.clients.insert(client)),
             ClientMessage::FireAndForget { tasks } => {
@@ -122,6 +126,7 @@ impl Scheduler {
             FromClient::OpenJob { name, token } => {
                 let job = self.cluster.jobs.open(Job::new(client, name));
                 self.clients.entry(client).or_default().push(job);
+                self.assign_client_build(client, job);
                 effects.send_to_client(client, ToClient::JobOpened { token, job, term: self.term });
                 self.reserve_jobs(effects);
             }

@@ -6,6 +6,8 @@ use crate::ids::{Attempt, TaskId, Time};
 
 use super::Config;
 use super::classes::{ClassId, ClassTable};
+use super::client_builds::PoolBuilds;
+use super::edited_tasks::RefusalTimers;
 use super::failures::FailureTracker;
 use super::fair_share::CompetingJobs;
 use super::input_sets::SetTable;
@@ -33,6 +35,8 @@ pub(super) struct ClusterState {
     pub(super) pool: WorkerPool,
     pub(super) classes: ClassTable,
     pub(super) build_changes: BuildChanges,
+    pub(super) pool_builds: PoolBuilds,
+    pub(super) refusals: RefusalTimers,
     pub(super) pins: PinTable,
     pub(super) sets: SetTable,
     pub(super) failures: FailureTracker,
@@ -86,6 +90,8 @@ impl ClusterState {
             pool: WorkerPool::new(config.saturation_us.max(1)),
             classes: ClassTable::default(),
             build_changes: BuildChanges::default(),
+            pool_builds: PoolBuilds::default(),
+            refusals: RefusalTimers::default(),
             pins: PinTable::default(),
             sets: SetTable::default(),
             failures: FailureTracker::default(),

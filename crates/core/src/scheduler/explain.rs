@@ -120,6 +120,13 @@ impl ClusterState {
                 ObstacleReason::Base(ObstacleKind::Restricted | ObstacleKind::Lacks { .. } | ObstacleKind::Retiring)
             )
         });
+        // However many workers are busy, the explanation shows that others are idle because of their build.
+        let is_idle = |obstacle: &WorkerObstacle| {
+            matches!(&obstacle.reason, ObstacleReason::Base(kind) if kind.is_idle_other_build())
+        };
+        if let Some(position) = obstacles.iter().position(is_idle).filter(|position| *position >= NAMED_MAX) {
+            obstacles.swap(position, NAMED_MAX - 1);
+        }
         let more = obstacles.len().saturating_sub(NAMED_MAX) as u32;
         obstacles.truncate(NAMED_MAX);
         (obstacles, more)
@@ -139,6 +146,12 @@ impl ClusterState {
                     let total = total.map_or(0, |total| total.0);
                     return Base(ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total });
                 }
+            }
+            if worker.is_retiring && !class.needs.client.is_empty() {
+                return Base(ObstacleKind::Retiring);
+            }
+            if class.permits(&worker.info) && class.excludes_build_of(worker) {
+                return Base(ObstacleKind::other_build(worker.load_level() == LoadLevel::Idle));
             }
             if !class.is_eligible(slot) && !is_avoided {
                 return Base(ObstacleKind::Restricted);

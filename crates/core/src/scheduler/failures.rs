@@ -335,7 +335,7 @@ impl ClusterState {
     }
 
     /// Resubmits the queued tasks of a class for placement.
-    fn requeue_class(&mut self, id: ClassId) {
+    pub(super) fn requeue_class(&mut self, id: ClassId) {
         let Some((queue, jobs)) = self.queue_mut(QueueId::Class(id)) else { return };
         let queued = queue.drain(|task| is_queued(jobs, QueueId::Class(id), task));
         self.classes.queue_changed(id);

@@ -187,6 +187,8 @@ impl Scheduler {
             }
             StateData::Processing { worker, position, expected_us, phase, .. } => {
                 let class = self.cluster.classes.get(record.class).filter(|it| it.requirements.are_only_capabilities());
+                // A task stays where it is when its worker retires, or when one of its client's build joins.
+                let class = class.filter(|class| class.needs.client.is_empty());
                 assert!(class.is_none_or(|class| class.is_eligible(*worker)), "{task} is on an ineligible worker");
                 self.cluster.check_phase(task, job, record, *worker, *phase, missing_inputs, totals);
                 let listed_task =

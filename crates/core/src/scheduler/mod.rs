@@ -1,6 +1,6 @@
 //! The scheduler state machine. It decides which task runs on which worker, and when.
 //!
-//! The scheduler never reads a payload, never sees a value and never blocks. It validates every message against its
+//! The scheduler never reads an argument, never sees a value and never blocks. It validates every message against its
 //! state and ignores those that do not match, so a late, duplicate or invalid message changes nothing.
 //!
 //! ```text
@@ -30,7 +30,7 @@
 //!
 //! **Restrictions.** Tasks that need resources or specific workers are placed among the eligible workers. They wait in
 //! a queue per requirement class, so that they do not block other tasks. A capability that all workers have is not a
-//! restriction. A function that some worker lacks is such a capability.
+//! restriction. A function that some worker lacks is such a capability, and so is the build of a task's client.
 //!
 //! **Phases.** A processing task may have been sent ahead of its inputs, have a steal request pending, or be suspended
 //! while it waits for tasks that it submitted (like Dask's `secede`).
@@ -38,6 +38,7 @@
 //! - State: `cluster_state` (tasks, workers and queues), `record` (task and job records), `pool` (workers), `queue` and
 //!   `job_queues` (ready tasks), `kinds` and `labels` (functions), `builds` and `stranded` (other functions), `classes`
 //!   (restrictions), `pins` (worker-bound outputs), `input_sets` (the inputs of an exchange).
+//! - The client's code: `client_builds` (where it runs), `edited_tasks` (when no worker has it).
 //! - Messages: `clients`, `workers`, `admission` (backpressure), `retry` (manual retries), `resend` (lost scattered
 //!   values).
 //! - Scheduling: `transitions`, `placement`, `send_ahead`, `stealing`, `fair_share`, `usage`.
@@ -53,10 +54,12 @@
 mod admission;
 mod builds;
 mod classes;
+mod client_builds;
 mod clients;
 mod cluster_state;
 mod demand;
 mod devices;
+mod edited_tasks;
 mod exchanges;
 mod explain;
 mod failures;
@@ -102,11 +105,12 @@ mod workers;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, ClientId, JobId, Term, Time, WorkerId};
-use crate::protocol::{ClientReply, Input, KindDifference, Outputs, WorkerOrder};
+use crate::protocol::{BuildInfo, ClientReply, Input, KindDifference, Outputs, WorkerOrder};
 use crate::wire::KindInfo;
 
 use self::admission::AdmissionControl;
@@ -187,6 +191,10 @@ pub struct Scheduler {
     clients: BTreeMap<ClientId, Vec<JobId>>,
     /// The functions of the worker that joins next, unless they are those of this binary.
     announced_kinds: Option<(WorkerId, KindDifference)>,
+    /// The build of the worker that joins next, if it has announced one.
+    announced_build: Option<(WorkerId, Arc<BuildInfo>)>,
+    /// The builds that the connected clients have declared.
+    client_builds: BTreeMap<ClientId, Arc<BuildInfo>>,
     admission: AdmissionControl,
     cluster: ClusterState,
     /// Replica transfers in flight, and retiring workers.
@@ -218,6 +226,8 @@ impl Scheduler {
             submission: 0,
             clients: BTreeMap::new(),
             announced_kinds: None,
+            announced_build: None,
+            client_builds: BTreeMap::new(),
             admission: AdmissionControl::new(config.tasks_max),
             cluster: ClusterState::new(config),
             transfers: TransferTable::default(),
@@ -276,12 +286,14 @@ impl Scheduler {
                 self.send_listings(effects);
                 self.log_fire_and_forget_completions(effects);
                 self.fail_stranded_tasks(effects);
+                self.review_edited_tasks(effects);
                 self.cluster.review_sets();
                 self.cluster.review_fallbacks(effects);
                 self.cluster.review_failures(effects);
                 self.cluster.steal_device_tasks(effects);
             }
             Input::WorkerKinds { worker, difference } => self.announced_kinds = Some((worker, difference)),
+            Input::WorkerBuild { worker, build } => self.announced_build = Some((worker, build)),
             Input::WorkerJoined { worker, info, protocol } => self.on_worker_joined(worker, info, protocol, effects),
             Input::WorkerLost { worker, blames_tasks } => self.on_worker_lost(worker, blames_tasks, effects),
             Input::FromWorker { worker, message } => self.on_worker_message(worker, message, effects),

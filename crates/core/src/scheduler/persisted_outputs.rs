@@ -590,7 +590,7 @@ fn entry_bytes(spec: &TaskSpec) -> usize {
 }
 
 /// These tasks and their transitive inputs, ordered by index; `None` if any of them is unknown.
-fn ancestors(job: &Job, wanted: &[u32]) -> Option<BTreeSet<u32>> {
+pub(super) fn ancestors(job: &Job, wanted: &[u32]) -> Option<BTreeSet<u32>> {
     let mut visited = BTreeSet::new();
     let mut stack = wanted.to_vec();
     while let Some(index) = stack.pop() {

@@ -18,6 +18,7 @@ use crate::task_state::TaskState;
 use crate::wire::Priority;
 
 use super::classes::ClassId;
+use super::client_builds::JobBuild;
 use super::finishing::FinishingCalls;
 use super::pool::PoolSlot;
 use super::progress::KindCounts;
@@ -312,6 +313,8 @@ pub(super) struct Job {
     pub(super) logged_failures: u8,
     /// `None` unless its client has asked to let calls finish.
     pub(super) finishing: Option<FinishingCalls>,
+    /// `None` unless its client has declared its build.
+    pub(super) build: Option<Box<JobBuild>>,
     pages: Vec<Option<RecordPage>>,
 }
 
@@ -330,6 +333,7 @@ impl Job {
             fire_and_forget_tasks: 0,
             logged_failures: 0,
             finishing: None,
+            build: None,
             pages: Vec::new(),
         }
     }

@@ -163,6 +163,7 @@ impl Scheduler {
             }
         }
         self.clients.entry(client).or_default().push(job);
+        self.assign_client_build(client, job);
         let restoring =
             RestoringJob { client, contents: JobContents::default(), end: None, deferred: DeferredMessages::default() };
         self.recovery.restoring.insert(job, restoring);

@@ -17,9 +17,9 @@ use super::cluster_state::ClusterState;
 use super::transitions::is_unrunnable;
 
 /// The time in which a worker that has left may return, or further ones may follow one that has joined.
-const SETTLING_US: u64 = 5_000_000;
+pub(super) const SETTLING_US: u64 = 5_000_000;
 /// The time between two searches.
-const REVIEW_INTERVAL_US: u64 = 250_000;
+pub(super) const REVIEW_INTERVAL_US: u64 = 250_000;
 
 /// The changes of a pool that has had a worker of another build than the scheduler's.
 #[derive(Debug, Default)]
@@ -32,9 +32,14 @@ pub(super) struct BuildChanges {
 impl BuildChanges {
     /// Notes that a worker of this build has joined or left.
     pub(super) fn note(&mut self, now: Time, build: &Build) {
-        if self.settles_at.is_some() || *build != Build::default() {
-            self.settles_at = Some(Time(now.0.saturating_add(SETTLING_US)));
+        if self.settles_at.is_some() || !build.missing.is_empty() || !build.extra.is_empty() {
+            self.note_difference(now);
         }
+    }
+
+    /// Notes a change of a pool that has several builds.
+    pub(super) fn note_difference(&mut self, now: Time) {
+        self.settles_at = Some(Time(now.0.saturating_add(SETTLING_US)));
     }
 
     /// True if a worker of another build may be about to join.

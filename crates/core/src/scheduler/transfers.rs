@@ -518,7 +518,7 @@ impl Scheduler {
     fn finish_retirement(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         if let Some(worker) = self.cluster.pool.get(slot).map(|worker| worker.id) {
             // The worker gets no more data, so that other retiring workers do not move theirs to it.
-            self.cluster.pool.set_retiring(slot, true);
+            self.cluster.set_retiring(slot, true);
             self.cancel_transfers_to(slot, effects);
             self.has_what(worker).into_iter().for_each(|task| self.queue_replica_check(task));
             effects.send_to_worker(worker, ToWorker::Leave);
@@ -530,7 +530,7 @@ impl Scheduler {
         let is_new = !self.transfers.retiring.contains_key(&slot);
         self.transfers.scaled_down.remove(&slot);
         self.transfers.retiring.entry(slot).or_default().extend(request);
-        self.cluster.pool.set_retiring(slot, true);
+        self.cluster.set_retiring(slot, true);
         is_new
     }
 
@@ -593,7 +593,7 @@ impl Scheduler {
     /// Aborts a worker's retirement.
     fn abort_retirement(&mut self, slot: PoolSlot, reason: &str, effects: &mut Outputs) {
         let Some(requests) = self.transfers.retiring.remove(&slot) else { return };
-        self.cluster.pool.set_retiring(slot, false);
+        self.cluster.set_retiring(slot, false);
         self.replication.requeue_starved();
         self.cluster.pending.with_capacity.push(slot);
         let name = self.cluster.pool.get(slot).map_or_else(String::new, |worker| worker.info.name.clone());

@@ -51,12 +51,10 @@ impl Scheduler {
             // This worker lacks a capability that tasks in the shared queues may need.
             self.cluster.drain_shared_queues();
         }
+        self.cluster.review_builds();
         self.replication.requeue_starved();
         self.cluster.pending.with_capacity.push(slot);
-        let jobs = &self.cluster.jobs;
-        for task in self.cluster.unrunnable.drain(|task| is_unrunnable(jobs, task)) {
-            self.cluster.make_ready(task);
-        }
+        self.cluster.retry_unrunnable();
     }
 
     pub(super) fn on_worker_lost(&mut self, worker: WorkerId, blames_tasks: bool, effects: &mut Outputs) {
@@ -106,6 +104,8 @@ impl Scheduler {
         self.orphans.remove_worker(slot);
         self.cluster.drop_pins(slot);
         self.cluster.failures.forget_worker(slot, worker);
+        self.cluster.note_departure(&lost_worker.build);
+        self.cluster.review_builds();
         self.cancel_transfers_of(slot, effects);
         let mut lost = Vec::new();
         for task in lost_worker.outputs() {
@@ -436,8 +436,16 @@ impl ClusterState {
         }
     }
 
+    /// Places the tasks in state no-worker again.
+    pub(super) fn retry_unrunnable(&mut self) {
+        let jobs = &self.jobs;
+        for task in self.unrunnable.drain(|task| is_unrunnable(jobs, task)) {
+            self.make_ready(task);
+        }
+    }
+
     /// Places the roots and the tasks in the queues of all workers again.
-    fn drain_shared_queues(&mut self) {
+    pub(super) fn drain_shared_queues(&mut self) {
         for slot in self.pool.iter().map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.drain_queue_of(slot);
         }
