@@ -19,6 +19,7 @@ use crate::wire::Priority;
 
 use super::classes::ClassId;
 use super::client_builds::JobBuild;
+use super::edited_tasks::DeployHistory;
 use super::finishing::FinishingCalls;
 use super::pool::PoolSlot;
 use super::progress::KindCounts;
@@ -315,6 +316,7 @@ pub(super) struct Job {
     pub(super) finishing: Option<FinishingCalls>,
     /// `None` unless its client has declared its build.
     pub(super) build: Option<Box<JobBuild>>,
+    pub(super) history: DeployHistory,
     pages: Vec<Option<RecordPage>>,
 }
 
@@ -334,6 +336,7 @@ impl Job {
             logged_failures: 0,
             finishing: None,
             build: None,
+            history: DeployHistory::default(),
             pages: Vec::new(),
         }
     }
