@@ -25,7 +25,7 @@ use starling_runtime::value::{CodecError, Encoded, Value};
 
 use crate::block::AnyBlock;
 use crate::source::BlockKey;
-use crate::stage::{Partials, Stage, drop_axes, failure_with_context, merge_partials};
+use crate::stage::{Partials, Stage, StageOutput, drop_axes, failure_with_context, merge_partials};
 
 /// A stage of at most this many bytes is passed inline in each task's arguments.
 const INLINE_BYTES_MAX: usize = 4 << 10;
@@ -88,7 +88,11 @@ pub(crate) fn stage_call(
     split: Vec<Future<AnyBlock>>,
 ) -> Call<AnyBlock> {
     let (first, is_split) = (shared.inputs() + unsplit.len(), !split.is_empty());
-    let call = Call::new(&STAGE).arg::<usize>(task).arg::<Stage>(shared);
+    let closure = match &stage.output {
+        StageOutput::Call(closure) => Some(closure.function.kind),
+        StageOutput::Store { .. } | StageOutput::Reduce(_) => None,
+    };
+    let call = Call::new(&STAGE).calling(closure).arg::<usize>(task).arg::<Stage>(shared);
     let call = call.arg::<Vec<Arc<AnyBlock>>>(unsplit).arg::<Vec<Arc<AnyBlock>>>(split);
     if is_split { call.part(stage.slice_chunk(task), stage.parts(), first) } else { call }
 }

@@ -10,11 +10,14 @@ use syn::{
     Type, parse_quote,
 };
 
+use crate::user_function;
+
 /// The options in the attribute's parentheses.
 struct TaskAttributeOptions {
     krate: Path,
     version: u32,
     json: bool,
+    compares_body: bool,
     /// Overrides the module path in the task's name.
     module: Option<LitStr>,
 }
@@ -35,7 +38,8 @@ pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<Token
 const NOT_A_FUNCTION: &str = "a task must be a function outside of any `impl` or `trait`";
 
 fn parse_options(attributes: TokenStream) -> Result<TaskAttributeOptions> {
-    let mut options = TaskAttributeOptions { krate: parse_quote!(::starling), version: 0, json: true, module: None };
+    let krate = parse_quote!(::starling);
+    let mut options = TaskAttributeOptions { krate, version: 0, json: true, compares_body: true, module: None };
     let parser = syn::meta::parser(|meta| {
         if meta.path.is_ident("crate") {
             options.krate = meta.value()?.call(Path::parse_mod_style)?;
@@ -43,12 +47,15 @@ fn parse_options(attributes: TokenStream) -> Result<TaskAttributeOptions> {
             options.version = meta.value()?.parse::<LitInt>()?.base10_parse()?;
         } else if meta.path.is_ident("json") {
             options.json = meta.value()?.parse::<LitBool>()?.value;
+        } else if meta.path.is_ident("compare_body") {
+            options.compares_body = meta.value()?.parse::<LitBool>()?.value;
         } else if meta.path.is_ident("module") {
             options.module = Some(meta.value()?.parse()?);
         } else {
-            return Err(
-                meta.error("a task takes `version = NUMBER`, `json = false`, `module = \"PATH\"` and `crate = PATH`")
-            );
+            return Err(meta.error(
+                "a task takes `version = NUMBER`, `compare_body = false`, `json = false`, `module = \"PATH\"` and \
+                 `crate = PATH`",
+            ));
         }
         Ok(())
     });
@@ -248,6 +255,8 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
     } else {
         quote!(::std::option::Option::None)
     };
+    let body_hash = options.compares_body.then(|| user_function::body_hash(function));
+    let user_function = user_function::register(krate, &quote!(DEF), body_hash);
     let doc = format!("Calls of the task [`{name}`](fn@{name}).");
 
     quote! {
@@ -277,6 +286,7 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
             };
 
             #private::inventory::submit! { #private::Linked(&DEF) }
+            #user_function
 
             impl #name {
                 /// Creates a call of the task, which can be submitted.
@@ -322,7 +332,8 @@ mod tests {
         let error = expand(quote!(retries = 3), function.clone()).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "a task takes `version = NUMBER`, `json = false`, `module = \"PATH\"` and `crate = PATH`"
+            "a task takes `version = NUMBER`, `compare_body = false`, `json = false`, `module = \"PATH\"` and \
+             `crate = PATH`"
         );
         let generated = |attributes| expand(attributes, function.clone()).unwrap().to_string();
         assert!(generated(quote!()).contains("JsonEntry"));

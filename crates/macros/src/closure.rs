@@ -15,7 +15,7 @@ use syn::spanned::Spanned;
 use syn::{Error, Expr, ExprClosure, Ident, LitStr, Pat, Path, Result, Token, Type, bracketed, parse_quote};
 
 use crate::borrowed::{self, BorrowedOutput};
-use crate::unlisted;
+use crate::{unlisted, user_function};
 
 mod keyword {
     syn::custom_keyword!(module);
@@ -195,6 +195,8 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
     };
 
     let module = module.as_ref().map_or_else(|| quote!(::std::module_path!()), |module| quote!(#module));
+    // The closure's id already depends on its body.
+    let user_function = user_function::register(krate, &quote!(__TASK), None);
 
     quote! {{
         static __TASK: #private::TaskDef = #private::TaskDef {
@@ -231,6 +233,7 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
             },
         };
         #private::inventory::submit! { #private::Linked(&__TASK) }
+        #user_function
         #[allow(warnings, clippy::all)]
         let handle = #private::items::TaskFn::<(#(#markers,)*), _>::new(
             &__TASK,
@@ -330,7 +333,7 @@ fn signature(input: &ClosureInput) -> String {
 
 /// Formats tokens on one line, independent of the source layout. Literals are unchanged, and a space appears only
 /// where two tokens would otherwise merge.
-fn format_tokens(tokens: TokenStream) -> String {
+pub(crate) fn format_tokens(tokens: TokenStream) -> String {
     let mut text = String::new();
     let mut previous = None;
     for token in tokens {

@@ -12,6 +12,7 @@ mod borrowed;
 mod closure;
 mod remote;
 mod unlisted;
+mod user_function;
 
 /// Makes a function a task. For a function `f` it adds `f::task(args...)`, which makes a call that can be submitted.
 ///
@@ -31,8 +32,12 @@ mod unlisted;
 /// A task runs at least once. It runs again if its worker is lost before the end, or if its output is lost while it is
 /// needed. Side effects of a task must allow for that.
 ///
+/// A task never runs on a worker whose build has another body for it. If all workers do, the call fails with the task's
+/// name. `#[task(compare_body = false)]` turns that comparison off, for an edit that keeps the meaning. Functions that
+/// the body calls are not compared, but the task runs on a worker of the client's own build if there is one.
+///
 /// `#[task(version = 2)]` gives the function a new id although its signature is the same. Raise the version when the
-/// meaning changes, so that nodes with the old and the new function do not mix.
+/// meaning changes but the body does not, or when stored jobs must not continue with the new function.
 ///
 /// The id also depends on the function's module, and detached jobs and data sets store ids. When the function moves,
 /// `#[task(module = "my_crate::old_module")]` keeps its name and id.

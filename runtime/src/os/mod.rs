@@ -15,6 +15,7 @@ macro_rules! return_on_linux {
 }
 
 pub mod crashes;
+pub(crate) mod executable;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 #[cfg(target_os = "linux")]

@@ -69,7 +69,8 @@ fn batch_call<R>(batch: Vec<CallParts>) -> Call<Vec<R>> {
         inner.push(BatchedCall { kind: parts.def.kind(), payload: parts.payload.into(), inputs: count });
         inputs.extend(parts.inputs);
     }
-    let call = Call::new(&BATCH).arg::<Vec<BatchedCall>>(inner).with_inputs(inputs);
+    let call = Call::new(&BATCH).calling(inner.iter().map(|call| call.kind));
+    let call = call.arg::<Vec<BatchedCall>>(inner).with_inputs(inputs);
     first.iter().fold(call, Call::with_options_of)
 }
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use starling_core::allocation::CORES;
 use starling_core::failure::FailureCause;
+use starling_core::ids::KindId;
 use starling_core::label::label_text;
+use starling_core::protocol::append_callees;
 use starling_core::spec::{Amount, NAME_BYTES_MAX, PartOf, REQUIREMENTS_MAX, Requirements, TaskOptions};
 
 use super::TaskDef;
@@ -35,6 +37,8 @@ struct UntypedCall {
     label: Option<Arc<str>>,
     /// The number of members of the input sets among the inputs.
     set_members: usize,
+    /// The functions that this built-in task calls, each once.
+    callees: Vec<KindId>,
     /// The error of the first invalid option.
     problem: Option<String>,
 }
@@ -98,7 +102,8 @@ impl<R> Call<R> {
     /// A call of `def` without arguments. Written by the macros, which know that `def` gives an `R`.
     pub fn new(def: &'static TaskDef) -> Call<R> {
         let (args, options) = (ArgList::default(), TaskOptions::default());
-        let untyped = UntypedCall { def, args, options, priority: None, label: None, set_members: 0, problem: None };
+        let (priority, label, problem) = (None, None, None);
+        let untyped = UntypedCall { def, args, options, priority, label, set_members: 0, callees: Vec::new(), problem };
         Call { untyped, result: PhantomData }
     }
 
@@ -176,6 +181,17 @@ impl<R> Call<R> {
     pub fn input_sets<T>(mut self, sets: Vec<Future<T>>, members: usize) -> Call<R> {
         self.untyped.args.inputs.extend(sets.into_iter().map(|set| Input::Future(set.inner)));
         self.untyped.set_members = members;
+        self
+    }
+
+    /// Names the user's functions that this built-in task calls, so that it runs where their own tasks would.
+    #[doc(hidden)]
+    pub fn calling(mut self, callees: impl IntoIterator<Item = KindId>) -> Call<R> {
+        for callee in callees {
+            if !self.untyped.callees.contains(&callee) {
+                self.untyped.callees.push(callee);
+            }
+        }
         self
     }
 
@@ -360,8 +376,9 @@ impl UntypedCall {
             return Err(ClientError::BadOptions { name, problem });
         }
         self.options.priority = self.priority.unwrap_or_default();
-        let payload = encode_args(&self.args.args, self.set_members)
+        let mut payload = encode_args(&self.args.args, self.set_members)
             .map_err(|source| CodecError::Encode { type_name: name, source })?;
+        append_callees(&mut payload, &self.callees);
         let (inputs, has_priority) = (self.args.inputs, self.priority.is_some());
         Ok(CallParts { def: self.def, payload, inputs, options: self.options, has_priority, label: self.label })
     }

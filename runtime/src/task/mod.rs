@@ -6,6 +6,7 @@
 
 mod args;
 mod batch;
+mod build;
 mod call;
 mod completed;
 pub mod delayed;
@@ -18,6 +19,8 @@ mod progress;
 
 pub use args::{Arg, ArgList, Extract, ExtractList, ExtractListShared, ExtractPlain, Input, IntoArg, TaskArgs};
 pub use batch::{Batches, batches};
+#[doc(hidden)]
+pub use build::{UserFunction, this_build};
 pub use call::{Call, CallParts, IntoCall, TaskResult};
 pub use completed::{AsCompleted, Wait, Waited, as_completed, wait};
 pub use delayed::{Delayed, DelayedNode, GraphClient};
@@ -80,11 +83,14 @@ impl TaskDef {
 
 /// The id of a function: FNV-1a, 64 bits, over name, signature and version.
 pub const fn kind_id(name: &str, signature: &str, version: u32) -> KindId {
-    let hash = fnv1a(0xcbf2_9ce4_8422_2325, name.as_bytes());
+    let hash = fnv1a(FNV_OFFSET, name.as_bytes());
     let hash = fnv1a(hash, b"|");
     let hash = fnv1a(hash, signature.as_bytes());
     KindId(fnv1a(hash, &version.to_le_bytes()))
 }
+
+/// The hash of no bytes.
+const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
 const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
     let mut index = 0;
