@@ -210,7 +210,14 @@ impl LinkAcceptor {
             }
             (Ok(Hello::Worker { info, kinds }), Some(inboxes)) => {
                 if info.node == link.peer {
-                    return scheduler_actor::serve_worker(link, info, kinds, &self.mesh, inboxes.scheduler).await;
+                    return scheduler_actor::serve_worker(link, info, kinds, None, &self.mesh, inboxes.scheduler).await;
+                }
+                LinkRefusal::BadHello
+            }
+            (Ok(Hello::WorkerOfBuild { info, kinds, build }), Some(inboxes)) => {
+                if info.node == link.peer {
+                    let build = Some(build);
+                    return scheduler_actor::serve_worker(link, info, kinds, build, &self.mesh, inboxes.scheduler).await;
                 }
                 LinkRefusal::BadHello
             }

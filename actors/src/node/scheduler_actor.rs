@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use starling_core::ids::{ClientId, JobId, KindId, NodeId, Term, Time, WorkerId};
 use starling_core::protocol::{
-    ClientMessage, ClientReply, Input, KindDifference, LedgerEntry, Outputs, WorkerMessage, WorkerOrder,
+    BuildInfo, ClientMessage, ClientReply, Input, KindDifference, LedgerEntry, Outputs, WorkerMessage, WorkerOrder,
 };
 use starling_core::record::Header;
 use starling_core::scheduler::{Scheduler, TICK_US};
@@ -49,6 +49,7 @@ pub(crate) enum SchedulerInput {
     WorkerLink {
         info: WorkerInfo,
         difference: KindDifference,
+        build: Option<BuildInfo>,
         protocol: u32,
         outbox: Outbox<WorkerOrder>,
         welcome: oneshot::Sender<(WorkerId, Term)>,
@@ -455,7 +456,7 @@ impl NodeActor for SchedulerActor {
                     Err(CommitError { problem, was_proposed }) => Input::NotLogged { entry, problem, was_proposed },
                 });
             }
-            SchedulerInput::WorkerLink { info, difference, protocol, outbox, welcome } => {
+            SchedulerInput::WorkerLink { info, difference, build, protocol, outbox, welcome } => {
                 let Some(term) = self.leader_state.as_ref().map(|leader_state| leader_state.term.id) else { return };
                 let worker = WorkerId(self.next_worker);
                 // An error means that the worker has gone, and its link with it.
@@ -465,6 +466,9 @@ impl NodeActor for SchedulerActor {
                 self.next_worker += 1;
                 tracing::info!(worker = worker.number(), node = %info.node, name = %info.name, nthreads = info.nthreads, "worker joined");
                 self.workers.insert(worker, WorkerLink { node: info.node, outbox, unsent: Vec::new() });
+                if let Some(build) = build {
+                    self.event(Input::WorkerBuild { worker, build: build.into() });
+                }
                 self.add_worker(worker, info, difference, protocol);
             }
             SchedulerInput::FromWorker { worker, messages } => {
@@ -593,6 +597,7 @@ pub(crate) async fn serve_worker(
     link: Link,
     mut info: WorkerInfo,
     kinds: Vec<KindInfo>,
+    build: Option<BuildInfo>,
     mesh: &Mesh,
     inbox: Inbox<SchedulerInput>,
 ) {
@@ -602,9 +607,8 @@ pub(crate) async fn serve_worker(
     let difference = KindDifference::between(kinds, &Tasks::linked().infos());
     let outbox = Outbox::new();
     let (welcome, worker) = oneshot::channel();
-    inbox
-        .extend_when_free([SchedulerInput::WorkerLink { info, difference, protocol, outbox: outbox.clone(), welcome }])
-        .await;
+    let registration = SchedulerInput::WorkerLink { info, difference, build, protocol, outbox: outbox.clone(), welcome };
+    inbox.extend_when_free([registration]).await;
     let Ok((worker, term)) = worker.await else { return };
     let input = |messages| SchedulerInput::FromWorker { worker, messages };
     serving::serve(link, term, Welcome::Worker { worker, term }, &outbox, &inbox, |_| false, input).await;

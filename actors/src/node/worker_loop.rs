@@ -8,7 +8,7 @@ use starling_core::ids::{NodeId, Term};
 use starling_core::wire::WorkerInfo;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr, Refusal};
-use starling_runtime::task::Tasks;
+use starling_runtime::task::{Tasks, this_build};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -69,7 +69,11 @@ pub(crate) struct RegisteredLink {
 impl WorkerLoop {
     /// Registers at the scheduler. `None` if no scheduler is found in time.
     pub(crate) async fn register(&self, search_timeout: Duration) -> Result<Option<RegisteredLink>, NodeError> {
-        let hello = Hello::Worker { info: self.info.clone(), kinds: Tasks::linked().infos() };
+        let (info, kinds) = (self.info.clone(), Tasks::linked().infos());
+        let hello = match this_build().await {
+            Some(build) => Hello::WorkerOfBuild { info, kinds, build: build.clone() },
+            None => Hello::Worker { info, kinds },
+        };
         match self.leaders.open(&self.mesh, &hello, search_timeout).await? {
             Some((link, Welcome::Worker { worker, term })) => {
                 tracing::info!(

@@ -10,12 +10,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, KindId, NodeId, Term};
-use starling_core::protocol::{ClientMessage, ClientReply};
+use starling_core::protocol::{ClientMessage, ClientReply, V16};
 use starling_core::wire::{FromClient, KindInfo, ToClient};
 use starling_remote::Actors;
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::{Access, Link, LinkSender, Mesh, MeshError, MeshEvent, Multiaddr};
-use starling_runtime::task::{ClientError, Tasks};
+use starling_runtime::task::{ClientError, Tasks, this_build};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -156,6 +156,7 @@ async fn no_scheduler_error(mesh: &Mesh, joined_addrs: &str, error: Option<MeshE
 /// A link to the scheduler.
 struct SchedulerLink {
     peer: NodeId,
+    protocol: u32,
     term: Term,
     tx: LinkSender,
     messages: MessageReceiver<ClientReply>,
@@ -163,8 +164,9 @@ struct SchedulerLink {
 
 impl SchedulerLink {
     fn new(link: Link, term: Term) -> SchedulerLink {
+        let protocol = link.protocol();
         let messages = MessageReceiver::new(link.rx, term);
-        SchedulerLink { peer: link.peer, term, tx: link.tx, messages }
+        SchedulerLink { peer: link.peer, protocol, term, tx: link.tx, messages }
     }
 
     async fn send(&self, message: impl Into<ClientMessage>) -> Result<(), String> {
@@ -172,8 +174,8 @@ impl SchedulerLink {
         self.tx.send(frame).await.map_err(|error| error.to_string())
     }
 
-    /// Declares the program's functions that the scheduler has not `listed`, and for which a worker is expected. Returns
-    /// all functions that the scheduler then accepts.
+    /// Declares the program's build, and those of its functions that the scheduler has not `listed` and for which a
+    /// worker is expected. Returns all functions that the scheduler then accepts.
     async fn declare_functions(
         &self,
         mesh: &Mesh,
@@ -182,6 +184,11 @@ impl SchedulerLink {
     ) -> Result<HashSet<KindId>, String> {
         let mut accepted: HashSet<KindId> = listed.into_iter().map(|info| info.kind).collect();
         if mesh.access() != Access::Viewer {
+            if self.protocol >= V16
+                && let Some(build) = this_build().await
+            {
+                self.send(ClientMessage::DeclareBuild { build: Arc::new(build.clone()) }).await?;
+            }
             let mut kinds = Tasks::linked().infos();
             kinds.retain(|info| is_expected(info.kind) && accepted.insert(info.kind));
             if !kinds.is_empty() {
@@ -240,7 +247,7 @@ impl JobLink {
 
     /// Serves both directions of a link until it is closed. Returns the reason, or `None` if the client is gone.
     async fn serve(&self, scheduler_link: SchedulerLink) -> Option<String> {
-        let SchedulerLink { peer, term, tx, mut messages } = scheduler_link;
+        let SchedulerLink { peer, term, tx, mut messages, .. } = scheduler_link;
         let sender = tx.clone();
         let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term);
         let sending = spawn(fail_on_panic(Weak::clone(&self.client), sending.boxed()));

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Term, WorkerId};
+use starling_core::protocol::{BuildInfo, V16};
 use starling_core::wire::{KindInfo, WorkerInfo};
-use starling_core::protocol::V16;
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 
@@ -101,6 +101,9 @@ pub enum Hello {
     /// To the leader: requests the number of actors with names in each state. The answer is an optional list of states
     /// with their counts, which only the leader has.
     ActorCounts,
+    /// As [`Hello::Worker`], for a worker that has a user's tasks. [`Hello::open`] leaves the build out for a node of
+    /// protocol 15.
+    WorkerOfBuild { info: WorkerInfo, kinds: Vec<KindInfo>, build: BuildInfo },
 }
 
 impl Hello {
@@ -109,6 +112,7 @@ impl Hello {
         use Access::{Client, Full, Viewer, Worker};
         match self {
             Hello::Worker { .. } => LinkTerms::new("running tasks", Worker, Full),
+            Hello::WorkerOfBuild { .. } => LinkTerms::new("running tasks", Worker, Full).since(V16),
             Hello::Client { .. } => LinkTerms::new("a connection with the scheduler", Viewer, Full),
             Hello::Session { .. } => LinkTerms::new("locks, queues and variables", Client, Full),
             Hello::Directory => LinkTerms::new("the names of actors", Client, Full),
@@ -147,6 +151,15 @@ impl Hello {
 
     /// Opens a link with this first message, if both nodes meet its [terms](Hello::terms).
     pub async fn open(&self, mesh: &Mesh, node: NodeId) -> Result<Link, MeshError> {
+        match (self.open_unchanged(mesh, node).await, self) {
+            (Err(MeshError::EarlierProtocol { .. }), Hello::WorkerOfBuild { info, kinds, .. }) => {
+                Hello::Worker { info: info.clone(), kinds: kinds.clone() }.open_unchanged(mesh, node).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    async fn open_unchanged(&self, mesh: &Mesh, node: NodeId) -> Result<Link, MeshError> {
         let hello = encode_one(self).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
         mesh.open_link_on(node, hello, self.terms()).await
     }

@@ -92,6 +92,12 @@ pub struct SimPlan {
 }
 
 impl SimPlan {
+    /// True if the nodes run two builds with the same bodies, and the clients run one of those. It holds for a third
+    /// of the seeds.
+    pub fn has_two_builds(&self) -> bool {
+        self.actions.is_multiple_of(3)
+    }
+
     /// Derives a plan from a seed. A third of the seeds have no faults, to expose bugs that need none.
     pub fn new(rng: &mut Rng) -> SimPlan {
         let is_fault_free = rng.chance(33);

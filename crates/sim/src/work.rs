@@ -1,8 +1,11 @@
 //! The simulated task kinds. A task hashes its payload and inputs into a number that the oracle can predict.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use starling_core::failure::FailureCause;
 use starling_core::ids::KindId;
+use starling_core::protocol::{BuildId, BuildInfo};
 use starling_core::splitmix::mix;
 use starling_core::wire::KindInfo;
 
@@ -25,6 +28,12 @@ pub fn kinds() -> Vec<KindInfo> {
     [(MIX, "mix"), (FAIL, "fail"), (FLAKY, "flaky"), (HANG, "hang")]
         .map(|(kind, name)| KindInfo { kind, name: name.to_owned(), signature: "fn(..) -> u64".to_owned() })
         .to_vec()
+}
+
+/// The build with this number. All builds have the same bodies, so they differ only in helper functions.
+pub fn build(number: u64) -> Arc<BuildInfo> {
+    let functions = kinds().into_iter().map(|info| (info.kind, Some(info.kind.0))).collect();
+    Arc::new(BuildInfo { id: BuildId(number), functions })
 }
 
 /// The parameters of a task.

@@ -29,13 +29,13 @@ pub(crate) fn check_threads<'a>(
     Ok(())
 }
 
-/// Fails if the assignment violates the task's requirements. A task that `has_failed` before may ignore its loose
-/// worker restrictions.
+/// Fails if the assignment violates the task's requirements. Loose worker restrictions are void if the task
+/// `may_avoid_workers`, because it has failed before or follows its client's build.
 pub(crate) fn check_assignment(
     scheduler: &Scheduler,
     worker: WorkerId,
     assignment: &Assignment,
-    has_failed: bool,
+    may_avoid_workers: bool,
 ) -> Result<(), String> {
     let Some(requirements) = assignment.requirements.as_deref() else { return Ok(()) };
     let task = assignment.task;
@@ -49,7 +49,8 @@ pub(crate) fn check_assignment(
     let could_run = |info: &WorkerInfo| {
         matches_worker_restriction(info, requirements) && has_resources(&info.resources, requirements)
     };
-    if requirements.allow_other_workers && (has_failed || !scheduler.workers().iter().any(|view| could_run(&view.info)))
+    if requirements.allow_other_workers
+        && (may_avoid_workers || !scheduler.workers().iter().any(|view| could_run(&view.info)))
     {
         return Ok(());
     }

@@ -3,11 +3,12 @@
 //! The state machines receive ticks while any work is pending. Faults are injected at random until the cluster is
 //! healed; then all liveness properties must hold, and clients cancel their unschedulable tasks.
 
-use starling_core::protocol::Input;
+use starling_core::protocol::{ClientMessage, Input};
 use starling_core::{scheduler, worker};
 
 use super::{SimCluster, SimEvent, WaitingParent};
 use crate::node::SimNode;
+use crate::work;
 
 /// A run with more events than this counts as a livelock.
 const EVENTS_MAX: u64 = 3_000_000;
@@ -102,6 +103,10 @@ impl SimCluster {
                 let is_verifier = self.verifier.as_ref().is_some_and(|verifier| verifier.id == client);
                 if term == self.term && (is_verifier || self.clients.contains_key(&client)) {
                     self.step_scheduler(Input::ClientJoined { client })?;
+                    if self.plan.has_two_builds() {
+                        let message = ClientMessage::DeclareBuild { build: work::build(0) };
+                        self.step_scheduler(Input::FromClient { client, message })?;
+                    }
                 }
             }
             SimEvent::ClientDisconnected { client } => {

@@ -2,13 +2,14 @@
 
 use starling_core::failure::FailureCause;
 use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
-use starling_core::protocol::{ClientMessage, Input, WorkerMessage};
+use starling_core::protocol::{ClientMessage, Input, V16, WorkerMessage};
 use starling_core::scheduler::TaskState;
 use starling_core::wire::{FromClient, FromWorker};
 
 use super::{SimCluster, SimEvent, decode, encode};
 use crate::check::requests;
 use crate::report::from_worker_counter;
+use crate::work;
 
 /// The probability in percent that the loss of a worker does not count against its tasks.
 const BLAMELESS_LOSS_PERCENT: u64 = 25;
@@ -258,6 +259,9 @@ impl SimCluster {
     pub(super) fn on_worker_connected(&mut self, worker: WorkerId, term: u32) -> Result<(), String> {
         let Some(node) = self.workers.get(&worker).copied().filter(|_| term == self.term) else { return Ok(()) };
         let (info, protocol) = (self.nodes[node].info(), self.worker_protocols[&worker]);
+        if self.plan.has_two_builds() && protocol >= V16 {
+            self.step_scheduler(Input::WorkerBuild { worker, build: work::build(node as u64 / 2 % 2) })?;
+        }
         self.step_scheduler(Input::WorkerJoined { worker, info, protocol })
     }
 }

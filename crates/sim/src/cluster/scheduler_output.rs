@@ -40,7 +40,7 @@ impl SimCluster {
                         &self.scheduler,
                         worker,
                         assignment,
-                        self.failed.contains(&assignment.task),
+                        self.failed.contains(&assignment.task) || self.plan.has_two_builds(),
                     )?;
                     self.read_consistency.assign(assignment.task, worker);
                     self.count_mixed_assignment(worker);
