@@ -89,6 +89,7 @@ impl QuorumMember {
             has_handed_over: Arc::default(),
         };
         quorum_member.report_candidates();
+        quorum_member.report_lineage();
         Ok(quorum_member)
     }
 
@@ -112,6 +113,7 @@ impl QuorumMember {
             self.quorum.is_new() && may_bootstrap && (is_alone || role == NodeRole::Scheduler && !has_other_candidates);
         if should_bootstrap {
             self.quorum.bootstrap().await?;
+            self.report_lineage();
         }
         let has_leader = async {
             tokio::select! {
@@ -203,6 +205,20 @@ impl QuorumMember {
     /// The peers that are kept for the next start, the voters first.
     pub(crate) fn saved_peers(&self) -> Vec<Member> {
         self.peers.borrow().clone()
+    }
+
+    /// Tells the mesh which cluster's tickets it must admit.
+    fn report_lineage(&self) {
+        self.mesh.set_lineage(self.quorum.lineage());
+    }
+
+    /// Reports the lineage whenever the node may have joined or abandoned a cluster, until the quorum stops.
+    pub(crate) async fn follow_lineage(self) {
+        let mut view = self.quorum.view();
+        self.report_lineage();
+        while view.changed().await.is_ok() {
+            self.report_lineage();
+        }
     }
 
     /// Reports the nodes that could vote to the quorum.

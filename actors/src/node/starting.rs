@@ -533,6 +533,7 @@ impl Startup {
                 stop.clone(),
             ));
         }
+        tasks.spawn(member.clone().follow_lineage());
         tasks.spawn(founding::search_for_peers(self.mesh.clone(), member.clone(), self.config.join.clone()));
         tasks.spawn(founding::dial_lost_members(
             self.mesh.clone(),

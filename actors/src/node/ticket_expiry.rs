@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::node_config::Stopped;
 
-/// The time for which a node waits for its renewed ticket, or for a scheduler that has the rotated secret.
+/// The time for which a node waits for its renewed ticket, or for a scheduler that accepts its ticket.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two joins of a node that is cut off.
@@ -52,7 +52,8 @@ pub(super) fn is_refusal_permanent(mesh: &Mesh, refusal: Refusal, disconnected_a
     mesh.access() < Access::Full
         && match refusal {
             Refusal::TicketExpired | Refusal::TicketRevoked => true,
-            Refusal::Rotated => disconnected_at.elapsed() > RENEWAL_TIMEOUT,
+            // A voter that has lost its disk can briefly be a cluster of its own.
+            Refusal::Rotated | Refusal::OtherCluster => disconnected_at.elapsed() > RENEWAL_TIMEOUT,
             _ => false,
         }
 }

@@ -76,7 +76,12 @@ impl TokenSource {
             TokenSource::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
             TokenSource::Rotating(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
         }?;
+        let is_bound = |id| matches!(self, TokenSource::Rotating(mesh) if mesh.is_own_ticket(id));
         Some(match ticket {
+            // Another cluster with this secret expects the token of the next case, which the holder never gets.
+            Some(id) if is_bound(id) => {
+                format!("{id}{}", Token::derive(&secret, &format!("starling dashboard token of bound ticket {id}")))
+            }
             Some(id) => format!("{id}{}", Token::derive(&secret, &format!("starling dashboard token of ticket {id}"))),
             None => Token::of(&secret).to_string(),
         })

@@ -28,6 +28,7 @@ use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_membership::Process;
 
+use super::access::binding::BINDING_PROTOCOL;
 use super::access::{Admitted, Keyring, PeerProcess};
 use crate::command::command_name;
 use crate::secret::{Grant, Signature};
@@ -101,6 +102,15 @@ pub enum Refusal {
     /// The other node runs the previous release, and is connected to an even older node.
     #[error("its cluster has nodes that are older than {PREVIOUS_RELEASE}: upgrade them to {PREVIOUS_RELEASE} first")]
     OutdatedCluster,
+    /// The ticket of one of the two nodes is bound to another cluster that has the same secret.
+    #[error(
+        "the ticket was issued by another cluster: get one for this cluster from `{command} ticket`",
+        command = command_name()
+    )]
+    OtherCluster,
+    /// The dialer's ticket is bound to a cluster, and the listener does not know its own cluster yet.
+    #[error("the node belongs to no cluster yet, so it cannot check the ticket: try again")]
+    NoClusterYet,
 }
 
 fn upgrade_advice(ours: u32, theirs: u32) -> String {
@@ -268,7 +278,8 @@ impl Transcript<'_> {
         io.read_exact(&mut body).await?;
         let (Proof { grant, signature }, rest) = postcard::take_from_bytes(&body).map_err(|_| Refusal::Malformed)?;
         let process = postcard::from_bytes(rest).ok().map(|reported| PeerProcess { reported, at: Instant::now() });
-        match self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()) {
+        let verified = self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now());
+        match verified.and_then(|()| self.check_binding_is_known(prover, grant)) {
             Ok(()) => Ok(Admitted { protocol: self.version, grant, is_unverified: false, process }),
             Err(refusal) => {
                 let mut body = [0; 32];
@@ -278,6 +289,16 @@ impl Transcript<'_> {
             }
         }
     }
+
+    /// Fails if a dialer has a bound ticket, and this node does not know its own cluster. A listener may have one, since
+    /// a new node can join through any worker. Its guard closes the connection if the clusters prove to differ.
+    fn check_binding_is_known(&self, prover: Prover, grant: Option<Grant>) -> Result<(), Refusal> {
+        let is_bound = grant.is_some_and(|grant| grant.lineage().is_some());
+        match prover {
+            Prover::Dialer if is_bound && self.keyring.lineage().is_none() => Err(Refusal::NoClusterYet),
+            _ => Ok(()),
+        }
+    }
 }
 
 const PROOF: u8 = 1;
@@ -285,7 +306,14 @@ const REFUSED: u8 = 2;
 const WELCOME: u8 = 3;
 
 /// The first of the 32 bytes after [`REFUSED`] is an index of these.
-const REASONS: [Refusal; 4] = [Refusal::Unproven, Refusal::TicketExpired, Refusal::TicketRevoked, Refusal::Rotated];
+const REASONS: [Refusal; 6] = [
+    Refusal::Unproven,
+    Refusal::TicketExpired,
+    Refusal::TicketRevoked,
+    Refusal::Rotated,
+    Refusal::OtherCluster,
+    Refusal::NoClusterYet,
+];
 
 /// Sends a message that follows the hellos.
 async fn write_message(io: &mut (impl AsyncWrite + Unpin), kind: u8, body: &[u8]) -> io::Result<()> {
@@ -381,6 +409,10 @@ pub(crate) async fn listen(
         listener: (me, local_hello.nonce),
     };
     let admitted = transcript.verify(io, Prover::Dialer).await?;
+    if version < BINDING_PROTOCOL && keyring.has_bound_ticket() {
+        // The dialer would refuse this node's proof for good. After a closed connection it uses a relay.
+        return Err(io::Error::other("its release cannot verify this node's ticket").into());
+    }
     transcript.prove(io, Prover::Listener).await?;
     read_welcome(io, keyring).await?;
     admit(admitted);

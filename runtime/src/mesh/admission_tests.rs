@@ -203,6 +203,22 @@ async fn a_ticket_stands_in_for_the_secret_of_its_own_cluster_on_either_side() {
     assert!(!outcome.dialer_admits && !outcome.listener_admits);
 }
 
+#[tokio::test]
+async fn a_node_without_a_cluster_may_dial_the_holder_of_a_bound_ticket_but_does_not_admit_it() {
+    let secret = ClusterSecret::generate();
+    let bound_to = |lineage| {
+        let (hour, addrs) = (std::time::Duration::from_hours(1), [crate::mesh::parse_addr("head").unwrap()]);
+        let lineage = Some(crate::secret::Lineage([lineage; 4]));
+        Ticket::issue_for(lineage, &secret, TicketRole::Worker, hour, &addrs).unwrap().to_secret()
+    };
+    assert_eq!(refusal(run(Some(&bound_to(1)), Some(&secret), DIALER).await.dialer), Refusal::NoClusterYet);
+    assert_eq!(refusal(run(Some(&bound_to(1)), Some(&bound_to(2)), DIALER).await.dialer), Refusal::OtherCluster);
+    for dialer in [secret.clone(), bound_to(1)] {
+        let outcome = run(Some(&dialer), Some(&bound_to(1)), DIALER).await;
+        assert!(outcome.dialer_admits && outcome.listener_admits);
+    }
+}
+
 #[test]
 fn the_listener_chooses_the_latest_protocol_of_both() {
     let keyring = Keyring::new(Some(ClusterSecret::generate()));

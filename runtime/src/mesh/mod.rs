@@ -71,7 +71,7 @@ use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_membership::{GOSSIP_PEERS, Ident, Membership};
 use tokio::sync::{mpsc, oneshot};
 
-pub use access::{Access, AccessReport, LinkTerms};
+pub use access::{Access, AccessReport, LinkTerms, add_revocations};
 #[doc(hidden)]
 pub use accounts::{Budget, Offence, PeerAccount};
 pub(crate) use addr::{ADDRS_MAX, host_and_port};

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::access::binding::{ClusterKnowledge, ClusterNews};
 use super::access::{Access, AccessReport, Admitted, Keyring};
 use super::accounts::{PeerAccount, PeerAccounts};
 use super::admission::Plane;
@@ -194,6 +195,9 @@ pub(crate) struct MeshShared {
     /// The report of the latest keyring that this node has tried to save.
     pub(crate) access_report: watch::Sender<AccessReport>,
     pub(crate) access_file: OnceLock<PathBuf>,
+    pub(crate) cluster_knowledge: Mutex<ClusterKnowledge>,
+    /// What this node tells its peers about the cluster.
+    pub(crate) cluster_news: watch::Sender<ClusterNews>,
     /// Set when a peer with the secret reports that this node's ticket has expired or was revoked.
     pub(crate) dismissal: watch::Sender<Option<Refusal>>,
     process_id: u64,
@@ -260,6 +264,8 @@ impl MeshShared {
             access_report: watch::Sender::new(AccessReport::of(&keyring, None)),
             keyring: watch::Sender::new(Arc::new(keyring)),
             access_file: OnceLock::new(),
+            cluster_knowledge: Mutex::default(),
+            cluster_news: watch::Sender::default(),
             dismissal: watch::Sender::default(),
             process_id: rand::random(),
             started: Instant::now(),

@@ -8,6 +8,7 @@ use starling_core::ids::NodeId;
 use starling_membership::Message;
 
 use super::access::Rotation;
+use super::access::binding::ClusterNews;
 use super::admission::Plane;
 use super::link::LinkLimits;
 use super::profile::MemberProfile;
@@ -48,6 +49,8 @@ pub(crate) enum PeerMsg {
     Duplicate { original: String },
     /// Whether the sender is connected to a node of protocol 14, other than a client. Only 0.5.0 sends this.
     HasEarlierPeer(bool),
+    /// What the sender knows about its cluster.
+    Cluster(ClusterNews),
 }
 
 /// Why a ticket is no longer valid.

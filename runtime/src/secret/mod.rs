@@ -24,7 +24,7 @@ pub use self::authority::Authority;
 pub(crate) use self::authority::{Signature, Signer, hmac};
 pub use self::environment::{in_environment, take_from_environment};
 pub use self::strength::WeakSecret;
-pub(crate) use self::ticket::Grant;
+pub(crate) use self::ticket::{Grant, Lineage};
 pub use self::ticket::{Ticket, TicketError, TicketId, TicketRole};
 
 use crate::command::command_name;

@@ -3,6 +3,15 @@
 //! A ticket consists of a private key and a [`Grant`], a certificate with its public key, role and id that is signed
 //! with the secret's key. The holder presents the grant and proves possession of the private key. A peer thus cannot
 //! reuse the ticket, and the holder cannot issue others.
+//!
+//! A *bound* ticket opens only the clusters of one [`Lineage`]. Its grant has the layout of any other, so that nodes of
+//! protocol 15 can relay it. It is signed under another label, so that they never admit its holder.
+//!
+//! | bytes of the id | unbound | bound |
+//! |---|---|---|
+//! | 0..4 | the expiry time | the expiry time |
+//! | 4..8 | random | the lineage |
+//! | 8..12 | random | the start of the holder's public key, which marks the ticket as bound |
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,13 +30,14 @@ use crate::mesh::{ADDRS_MAX, host_and_port, parse_addr};
 /// The URL scheme of a ticket.
 const SCHEME: &str = "starling://";
 
-/// The version of the encoded credential.
-const FORMAT: u8 = 1;
+/// The versions of the encoded credential.
+const UNBOUND_FORMAT: u8 = 1;
+const BOUND_FORMAT: u8 = 2;
 
 /// The longest time for which a ticket is valid: ten years.
 const VALID_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 
-/// A credential for one cluster, with the addresses of its nodes. As text it is one line,
+/// A credential for a cluster, with the addresses of its nodes. As text it is one line,
 /// `starling://ROLE:CREDENTIAL@HOST:PORT,HOST:PORT`, which is as confidential as a password. `Debug` does not reveal
 /// it.
 ///
@@ -65,6 +75,10 @@ pub enum TicketRole {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TicketId([u8; 12]);
 
+/// The part of its id that a cluster shares with all clusters that are restored or recovered from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Lineage(pub(crate) [u8; 4]);
+
 /// Errors of issuing and reading tickets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -96,6 +110,12 @@ pub enum TicketError {
     /// The addresses are missing, too many, or not those of TCP.
     #[error("a ticket needs 1 to {ADDRS_MAX} addresses of nodes, each with a host and a port")]
     BadAddresses,
+    /// The ticket cannot be bound to the cluster, whose id is not known.
+    #[error(
+        "the cluster is not bootstrapped yet, or none of its voters answers: try again, or pass --address for a ticket \
+         that opens every cluster with this secret"
+    )]
+    NoClusterYet,
 }
 
 /// The public part of a ticket.
@@ -120,11 +140,23 @@ struct Credential {
 }
 
 impl Ticket {
-    /// Issues a ticket for the cluster with this secret. That needs no connection with the cluster.
+    /// Issues a ticket offline. The ticket opens every cluster that has this secret, while one from
+    /// `AccessControl::issue_ticket` opens only the cluster that issued it.
     ///
     /// # Errors
     /// If `secret` is itself a ticket, or the lifetime or the addresses are outside their limits.
     pub fn issue(
+        secret: &ClusterSecret,
+        role: TicketRole,
+        valid_for: Duration,
+        addrs: &[Multiaddr],
+    ) -> Result<Ticket, TicketError> {
+        Ticket::issue_for(None, secret, role, valid_for, addrs)
+    }
+
+    /// Issues a ticket that is bound to `lineage`, if there is one.
+    pub(crate) fn issue_for(
+        lineage: Option<Lineage>,
         secret: &ClusterSecret,
         role: TicketRole,
         valid_for: Duration,
@@ -140,9 +172,12 @@ impl Ticket {
         let addrs: Option<Vec<String>> = addrs.iter().map(host_and_port).collect();
         let addrs = parse_addrs(&addrs.ok_or(TicketError::BadAddresses)?.join(","))?;
         let (issuer, seed) = (Signer::of_secret(Some(secret)), rand::random());
-        let signature = issuer.sign(&signed_bytes(role, id, Signer::of_seed(seed).public()));
+        let holder = Signer::of_seed(seed).public();
+        let id = lineage.map_or(id, |lineage| id.bound_to(lineage, holder));
+        let signature = issuer.sign(&signed_bytes(role, id, holder));
         let authority = Authority(issuer.public());
-        Ok(Ticket { credential: Credential { format: FORMAT, id, seed, authority, signature, role }, addrs })
+        let format = Grant { role, id, holder, signature }.format();
+        Ok(Ticket { credential: Credential { format, id, seed, authority, signature, role }, addrs })
     }
 
     /// True if the string looks like a ticket, even an invalid one. Such a string must not be logged.
@@ -170,6 +205,12 @@ impl Ticket {
     /// The name by which the ticket is revoked.
     pub fn id(&self) -> TicketId {
         self.credential.id
+    }
+
+    /// True if the ticket opens only the cluster that issued it, and the clusters that are restored or recovered from
+    /// that one. Any other ticket opens every cluster that has its secret.
+    pub fn is_bound(&self) -> bool {
+        self.credential.format == BOUND_FORMAT
     }
 
     /// The addresses at which the holder joins.
@@ -207,14 +248,14 @@ impl FromStr for Ticket {
             Some((role, URL_SAFE_NO_PAD.decode(encoded).ok()?, addrs))
         });
         let (role, bytes, addrs) = parts.ok_or(TicketError::Damaged)?;
-        if let Some(&format) = bytes.first().filter(|format| **format > FORMAT) {
+        if let Some(&format) = bytes.first().filter(|format| **format > BOUND_FORMAT) {
             return Err(TicketError::LaterFormat(format));
         }
         let Ok((credential, [])) = postcard::take_from_bytes::<Credential>(&bytes) else {
             return Err(TicketError::Damaged);
         };
         let ticket = Ticket { credential, addrs: parse_addrs(addrs)? };
-        let is_valid = ticket.credential.format == FORMAT
+        let is_valid = ticket.credential.format == ticket.grant().format()
             && role.parse() == Ok(ticket.role())
             && ticket.grant().is_signed_by(ticket.authority());
         if is_valid { Ok(ticket) } else { Err(TicketError::Damaged) }
@@ -235,6 +276,15 @@ impl fmt::Debug for Ticket {
 }
 
 impl Grant {
+    /// The lineage that the ticket is bound to.
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.id.is_bound(self.holder).then(|| self.id.lineage_if_bound())
+    }
+
+    fn format(&self) -> u8 {
+        if self.lineage().is_some() { BOUND_FORMAT } else { UNBOUND_FORMAT }
+    }
+
     pub(crate) fn is_signed_by(&self, authority: Authority) -> bool {
         authority.0.verifies(&signed_bytes(self.role, self.id, self.holder), &self.signature)
     }
@@ -246,7 +296,8 @@ impl Grant {
 }
 
 fn signed_bytes(role: TicketRole, id: TicketId, holder: PublicKey) -> Vec<u8> {
-    [b"starling ticket 1".as_slice(), &id.0, &holder.0, role.name().as_bytes()].concat()
+    let label = if id.is_bound(holder) { b"starling ticket 2" } else { b"starling ticket 1" };
+    [label.as_slice(), &id.0, &holder.0, role.name().as_bytes()].concat()
 }
 
 impl TicketRole {
@@ -281,6 +332,21 @@ impl TicketId {
         let mut bytes: [u8; 12] = rand::random();
         bytes[..4].copy_from_slice(&unix_secs.to_be_bytes());
         Some(TicketId(bytes))
+    }
+
+    fn bound_to(mut self, lineage: Lineage, holder: PublicKey) -> TicketId {
+        self.0[4..8].copy_from_slice(&lineage.0);
+        self.0[8..].copy_from_slice(&holder.0[..4]);
+        self
+    }
+
+    fn is_bound(self, holder: PublicKey) -> bool {
+        self.0[8..] == holder.0[..4]
+    }
+
+    /// The lineage of a bound ticket. The result is random for any other ticket.
+    pub(crate) fn lineage_if_bound(self) -> Lineage {
+        Lineage([self.0[4], self.0[5], self.0[6], self.0[7]])
     }
 
     /// The time from which on nodes refuse the ticket, each by its own clock.

@@ -47,6 +47,24 @@ fn a_holder_cannot_change_role_or_expiry() {
 }
 
 #[test]
+fn a_holder_cannot_remove_or_change_the_binding() {
+    let (secret, lineage) = (ClusterSecret::generate(), Lineage([1; 4]));
+    let bound = Ticket::issue_for(Some(lineage), &secret, TicketRole::Client, HOUR, &addrs()).unwrap();
+    assert_eq!(bound.to_text().parse(), Ok(bound.clone()));
+    assert!(bound.is_bound() && !ticket(TicketRole::Client).is_bound());
+    let grant = bound.grant();
+    assert_eq!(grant.lineage(), Some(lineage));
+    for id in [grant.id.bound_to(Lineage([2; 4]), grant.holder), grant.id.bound_to(lineage, PublicKey([0; 32]))] {
+        assert!(!Grant { id, ..grant }.is_signed_by(bound.authority()));
+    }
+    let relabelled = Ticket { credential: Credential { format: UNBOUND_FORMAT, ..bound.credential }, addrs: addrs() };
+    assert_eq!(relabelled.to_text().parse::<Ticket>(), Err(TicketError::Damaged));
+    // Nodes of protocol 15 check the signature of these bytes.
+    let unbound_bytes = [b"starling ticket 1".as_slice(), &grant.id.0, &grant.holder.0, b"client"].concat();
+    assert!(!bound.authority().0.verifies(&unbound_bytes, &grant.signature));
+}
+
+#[test]
 fn any_change_of_the_credential_is_noticed_and_no_error_repeats_it() {
     let text = ticket(TicketRole::Client).to_text();
     let credential = text.rfind("client:").unwrap() + 7..text.find('@').unwrap();

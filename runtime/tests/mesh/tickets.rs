@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_runtime::mesh::{Access, LinkTerms, MeshError, Refusal, Role, parse_addr};
-use starling_runtime::secret::{ClusterSecret, Ticket, TicketRole};
+use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketRole};
 
 use crate::blocks::fetch;
 use crate::common::{Node, NodeSetup, cluster, task, value, wait_until, with_deadline};
@@ -90,6 +90,30 @@ async fn a_revoked_holder_is_dismissed_and_every_node_refuses_it() {
         assert_eq!(refusal(worker(&bad), node).await, Refusal::TicketRevoked);
     }
     assert_eq!(nodes[1].mesh.dismissal(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_checks_the_binding_and_disconnects_holders_when_its_cluster_changes() {
+    let secret = ClusterSecret::generate();
+    let scheduler = NodeSetup::scheduler().secret(&secret).start().await;
+    let issue = |node: &Node| node.mesh.issue_ticket(&secret, TicketRole::Client, Duration::from_hours(1), &[node.addr()]);
+    assert_eq!(issue(&scheduler), Err(TicketError::NoClusterYet));
+    scheduler.mesh.set_lineage(Some([1; 4]));
+    let member = NodeSetup::default().secret(&secret).start().await;
+    member.join(&scheduler).await;
+
+    let bound = issue(&member).unwrap();
+    assert!(bound.is_bound());
+    let holder = client(&bound.to_secret()).start().await;
+    holder.join(&member).await;
+
+    scheduler.mesh.set_lineage(Some([2; 4]));
+    wait_until("the new lineage", || !member.mesh.is_own_ticket(bound.id())).await;
+    wait_until("the end of the connections", || holder.mesh.peers().is_empty()).await;
+    for node in [&scheduler, &member] {
+        assert_eq!(refusal(client(&bound.to_secret()), node).await, Refusal::OtherCluster);
+    }
+    assert_eq!(holder.mesh.dismissal(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

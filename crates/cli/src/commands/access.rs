@@ -40,7 +40,8 @@ pub(crate) struct TicketOptions {
     expires: Duration,
 
     /// The address at which the holder reaches the cluster, such as a DNS name or the public side of a NAT. May be
-    /// given up to 8 times. With this option the cluster is not contacted, and need not be running.
+    /// given up to 8 times. With this option the cluster is not contacted, and need not be running. The ticket then
+    /// opens every cluster that has this secret, and not only one.
     #[arg(long, value_name = "ADDRESS")]
     address: Vec<String>,
 
@@ -98,6 +99,12 @@ pub(crate) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
             if ticket.addrs().iter().all(is_loopback) {
                 warn("the ticket works only on this machine: name another address with --address");
             }
+            if !ticket.is_bound() {
+                warn(
+                    "the ticket opens every cluster that has this secret, since a node runs an earlier release or no \
+                     node may lead",
+                );
+            }
             Ok(ticket)
         })?
     } else {
@@ -130,7 +137,8 @@ fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
         print(format_args!("ticket {id} is revoked on {}", format_confirmed(&confirmation)))?;
         if !access.stores_revocations() {
             warn(
-                "no running node has a data directory, so the ticket may be valid again after the nodes with the secret have restarted",
+                "no running node has a data directory, so a ticket that is not bound to this cluster is valid again after \
+                 the nodes with the secret have restarted",
             );
         }
         warn_about_members(&confirmation.not_saved, "check the files of these nodes before they restart");

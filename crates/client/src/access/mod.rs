@@ -7,6 +7,7 @@ mod rotation;
 
 use std::time::{Duration, SystemTime};
 
+use starling_link::{Hello, question};
 use starling_runtime::mesh::{Access, AccessReport, Member, Mesh, MeshError, Multiaddr, Refusal, Role};
 use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, TicketId, TicketRole, WeakSecret};
 
@@ -16,6 +17,10 @@ pub use self::rotation::{RotateOptions, Rotation};
 use crate::cluster::ConnectOptions;
 use crate::cluster_error::ClusterError;
 use crate::visit::{JoinedMesh, join_mesh};
+
+/// The number of nodes that are tried, and the time for each, to learn the cluster's id.
+const VOTER_ATTEMPTS_MAX: usize = 3;
+const VOTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Manages who may join a cluster. It needs the cluster's secret, and no leader.
 ///
@@ -91,7 +96,10 @@ impl AccessControl {
     /// There is no secret, or no node admits this one.
     pub async fn connect(addrs: &[Multiaddr], options: ConnectOptions) -> Result<AccessControl, ClusterError> {
         let name = options.name.as_deref().unwrap_or("access");
-        let JoinedMesh { mesh, addr, .. } = join_mesh(addrs, options.secret(addrs)?, name).await?;
+        let JoinedMesh { mesh, addr, node } = join_mesh(addrs, options.secret(addrs)?, name).await?;
+        if !mesh.member(node).is_some_and(|member| may_lead(&member)) {
+            connect_to_voter(&mesh).await;
+        }
         Ok(AccessControl { mesh, joined_addr: Some(addr) })
     }
 
@@ -102,13 +110,17 @@ impl AccessControl {
         }
     }
 
-    /// Issues a ticket with the addresses of the nodes that may lead. [`Ticket::issue`] takes other addresses.
+    /// Issues a ticket with the addresses of the nodes that may lead. The ticket opens only this cluster, and the
+    /// clusters that are restored or recovered from it. [`Ticket::issue`] takes other addresses.
+    ///
+    /// The ticket is not [bound](Ticket::is_bound) while a node runs release 0.5.0, or in a mesh of only services.
     ///
     /// # Errors
-    /// This node lacks the secret, `valid_for` is out of range, or no node has a dialable address.
+    /// This node lacks the secret, `valid_for` is out of range, no node has a dialable address, or the cluster is not
+    /// bootstrapped yet.
     pub fn issue_ticket(&self, role: TicketRole, valid_for: Duration) -> Result<Ticket, AccessError> {
         let addrs = addresses::for_ticket(self.members(), self.joined_addr.as_ref());
-        Ok(Ticket::issue(&self.secret("issuing a ticket")?, role, valid_for, &addrs)?)
+        Ok(self.mesh.issue_ticket(&self.secret("issuing a ticket")?, role, valid_for, &addrs)?)
     }
 
     /// Revokes a ticket, and waits until all members have confirmed that, or for about 15 seconds. Its holders are
@@ -145,6 +157,16 @@ impl AccessControl {
     /// All members except clients, which do not serve requests.
     fn members(&self) -> Vec<Member> {
         self.mesh.members().into_iter().filter(|member| member.info.role != Role::Client).collect()
+    }
+}
+
+/// Connects to a node that may lead, which reports the cluster's id. A worker with a ticket is not trusted to do that.
+async fn connect_to_voter(mesh: &Mesh) {
+    for member in mesh.members().into_iter().filter(may_lead).take(VOTER_ATTEMPTS_MAX) {
+        let request = question::ask::<AccessReport>(mesh, member.node, &Hello::Access);
+        if let Ok(Ok(_)) = tokio::time::timeout(VOTER_TIMEOUT, request).await {
+            return;
+        }
     }
 }
 

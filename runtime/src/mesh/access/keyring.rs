@@ -1,5 +1,5 @@
-//! A node's credentials: its own secret or ticket, the retired secrets, and the revocation list. A keyring is
-//! immutable; each update returns a new one.
+//! A node's credentials: its own secret or ticket, its cluster's lineage, the retired secrets, and the revocation list.
+//! A keyring is immutable; each update returns a new one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,7 +11,7 @@ use starling_core::wire::PROTOCOL_VERSION;
 
 use super::Admitted;
 use crate::mesh::Refusal;
-use crate::secret::{Authority, ClusterSecret, Grant, SecretSource, Signature, Signer, TicketId};
+use crate::secret::{Authority, ClusterSecret, Grant, Lineage, SecretSource, Signature, Signer, TicketId};
 
 /// The largest number of revoked tickets. Their ids fit into one message.
 pub(super) const REVOKED_MAX: usize = 65_536;
@@ -30,6 +30,8 @@ pub(crate) struct Keyring {
     /// `Some` if `secret` is a ticket.
     grant: Option<Grant>,
     authority: Authority,
+    /// `None` until this node knows its cluster.
+    lineage: Option<Lineage>,
     /// The authorities that were replaced, the latest last.
     retired: Vec<Authority>,
     rotated_at: Option<Instant>,
@@ -66,7 +68,16 @@ impl Keyring {
                 (signer.clone(), None, Authority(signer.public()))
             }
         };
-        Keyring { secret, signer, grant, authority, retired: Vec::new(), rotated_at: None, revoked: Arc::default() }
+        Keyring {
+            secret,
+            signer,
+            grant,
+            authority,
+            lineage: grant.and_then(|grant| grant.lineage()),
+            retired: Vec::new(),
+            rotated_at: None,
+            revoked: Arc::default(),
+        }
     }
 
     pub(crate) fn secret(&self) -> Option<&ClusterSecret> {
@@ -80,6 +91,15 @@ impl Keyring {
 
     pub(crate) fn authority(&self) -> Authority {
         self.authority
+    }
+
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.lineage
+    }
+
+    /// True if this node's own credential is a bound ticket.
+    pub(crate) fn has_bound_ticket(&self) -> bool {
+        self.grant.is_some_and(|grant| grant.lineage().is_some())
     }
 
     pub(super) fn retired(&self) -> &[Authority] {
@@ -115,9 +135,18 @@ impl Keyring {
             None => authority.0.verifies(message, signature),
         };
         if is_issuer(&self.authority) {
-            return grant.map_or(Ok(()), |grant| self.check(grant.id, now));
+            return grant.map_or(Ok(()), |grant| self.check_grant(grant, now));
         }
         Err(if self.retired.iter().any(is_issuer) { Refusal::Rotated } else { Refusal::Unproven })
+    }
+
+    /// Fails if the ticket is revoked, has expired, or is known to be bound to another cluster.
+    pub(super) fn check_grant(&self, grant: &Grant, now: SystemTime) -> Result<(), Refusal> {
+        self.check(grant.id, now)?;
+        match (grant.lineage(), self.lineage) {
+            (Some(theirs), Some(own)) if theirs != own => Err(Refusal::OtherCluster),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn check(&self, ticket: TicketId, now: SystemTime) -> Result<(), Refusal> {
@@ -136,6 +165,12 @@ impl Keyring {
         let revoked: BTreeSet<_> =
             self.revoked.iter().filter(is_relevant).chain(added).take(REVOKED_MAX).copied().collect();
         (revoked != *self.revoked).then(|| Keyring { revoked: Arc::new(revoked), ..self.clone() })
+    }
+
+    /// The keyring of a node in a cluster of this lineage. `None` if nothing changes, as for a node with a bound ticket.
+    pub(super) fn with_lineage(&self, lineage: Lineage) -> Option<Keyring> {
+        let is_change = self.lineage != Some(lineage) && !self.has_bound_ticket();
+        is_change.then(|| Keyring { lineage: Some(lineage), ..self.clone() })
     }
 
     /// The keyring that also knows the replaced secrets of an earlier run.
@@ -171,6 +206,7 @@ impl Keyring {
             retired: latest_distinct(self.retired.iter().chain(ancestors).chain([&self.authority, parent])),
             rotated_at: Some(Instant::now()),
             revoked: self.revoked.clone(),
+            lineage: self.lineage,
             ..next
         })
     }

@@ -29,6 +29,24 @@ fn a_ticket_is_valid_until_it_expires_or_is_revoked() {
 }
 
 #[test]
+fn a_bound_ticket_opens_only_its_lineage_also_after_a_rotation() {
+    let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
+    let [own, other] = [Lineage([1; 4]), Lineage([2; 4])];
+    let ticket = Ticket::issue_for(Some(own), &secret, TicketRole::Worker, HOUR, &[parse_addr("head").unwrap()]);
+    let bound = Keyring::new(Some(ticket.unwrap().to_secret()));
+    let node = Keyring::new(Some(secret.clone())).with_lineage(own).unwrap();
+    let stranger = node.with_lineage(other).unwrap();
+    assert_eq!((verify(&node, &bound, now), verify(&stranger, &bound, now)), (Ok(()), Err(Refusal::OtherCluster)));
+    assert_eq!(verify(&stranger, &holder(&secret), now), Ok(()), "an unbound ticket opens both");
+    assert!(bound.with_lineage(other).is_none());
+
+    let new_secret = ClusterSecret::generate();
+    let [node, stranger] = [node, stranger].map(|keyring| keyring.with_secret(&new_secret).unwrap());
+    let renewed = bound.with_rotation(&node.rotation_for(bound.grant.as_ref()).unwrap()).unwrap();
+    assert_eq!((verify(&node, &renewed, now), verify(&stranger, &renewed, now)), (Ok(()), Err(Refusal::OtherCluster)));
+}
+
+#[test]
 fn a_grant_needs_its_private_key_and_a_ticket_is_not_the_secret() {
     let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
     let (node, first, second) = (Keyring::new(Some(secret.clone())), holder(&secret), holder(&secret));

@@ -1,9 +1,10 @@
 //! Authorization: the access level of each peer, ticket expiry and revocation, and secret rotation.
 //!
 //! `keyring` holds a node's credentials, `guard` enforces and propagates them on each connection, and `persistence`
-//! saves them across restarts. Updates are accepted only from peers that have the secret. Those reach every node, since
-//! they include the hubs.
+//! saves them across restarts. `binding` ties tickets to one cluster. Updates are accepted only from peers that have
+//! the secret. Those reach every node, since they include the hubs.
 
+pub(super) mod binding;
 pub(super) mod guard;
 mod keyring;
 pub(super) mod persistence;
@@ -18,6 +19,7 @@ use starling_core::wire::PROTOCOL_VERSION;
 use starling_membership::Process;
 
 pub(crate) use self::keyring::{Keyring, Rotation};
+pub use self::persistence::add_revocations;
 use super::{Mesh, MeshError, Refusal, Role};
 use crate::secret::{Authority, ClusterSecret, Grant, TicketId, TicketRole};
 

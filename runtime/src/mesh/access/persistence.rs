@@ -31,9 +31,8 @@ struct AccessFile {
 
 /// See [`Mesh::keep_access_in`](crate::mesh::Mesh::keep_access_in).
 pub(super) fn restore(shared: &MeshShared, path: PathBuf) -> Result<(), MeshError> {
-    let (revoked, retired) = match std::fs::read(&path).and_then(|bytes| decode(&bytes)) {
+    let (revoked, retired) = match read(&path) {
         Ok(content) => content,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
         Err(source) => return Err(MeshError::AccessFile { path, source }),
     };
     if retired.contains(&shared.keyring().authority()) {
@@ -45,6 +44,24 @@ pub(super) fn restore(shared: &MeshShared, path: PathBuf) -> Result<(), MeshErro
         Some(keyring.with_revoked(&revoked, SystemTime::now()).unwrap_or(keyring))
     });
     Ok(())
+}
+
+/// Adds revoked tickets to the [file](crate::mesh::Mesh::keep_access_in) of a stopped node.
+///
+/// # Errors
+/// If the file cannot be written, or exists and cannot be read.
+pub fn add_revocations(path: &Path, tickets: &[TicketId]) -> io::Result<()> {
+    let (mut revoked, retired) = read(path)?;
+    revoked.extend(tickets);
+    write(path, revoked.iter(), &retired)
+}
+
+/// Reads the revoked tickets and the retired secrets. A missing file has none.
+fn read(path: &Path) -> io::Result<(Vec<TicketId>, Vec<Authority>)> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Default::default()),
+        bytes => decode(&bytes?),
+    }
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Vec<TicketId>, Vec<Authority>)> {
@@ -83,7 +100,8 @@ fn save(keyring: &Keyring, access_file: Option<&Path>) -> Option<String> {
     let secret_error = rotated.and_then(|secret| secret.replace_in_file(keyring.retired()).err());
     let is_empty = keyring.revoked().is_empty() && keyring.retired().is_empty();
     let access_file_error = access_file.filter(|_| !is_empty).and_then(|path| {
-        write(path, keyring).err().map(|error| format!("{} cannot be written: {error}", path.display()))
+        let written = write(path, keyring.revoked().iter(), keyring.retired());
+        written.err().map(|error| format!("{} cannot be written: {error}", path.display()))
     });
     secret_error
         .map(|error| error.to_string())
@@ -92,8 +110,8 @@ fn save(keyring: &Keyring, access_file: Option<&Path>) -> Option<String> {
         .reduce(|first, second| first + "; " + &second)
 }
 
-fn write(path: &Path, keyring: &Keyring) -> io::Result<()> {
-    let revoked = keyring.revoked().iter().map(ToString::to_string).collect();
-    let content = AccessFile { format: FORMAT, revoked, retired: keyring.retired().to_vec() };
+fn write<'a>(path: &Path, revoked: impl Iterator<Item = &'a TicketId>, retired: &[Authority]) -> io::Result<()> {
+    let revoked = revoked.map(ToString::to_string).collect();
+    let content = AccessFile { format: FORMAT, revoked, retired: retired.to_vec() };
     whole_file::write_private(path, &serde_json::to_vec(&content)?)
 }

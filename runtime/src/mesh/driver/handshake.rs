@@ -10,7 +10,7 @@ use super::duplicates::admit_unless_contested;
 use crate::mesh::admission::{AdmitError, HandshakePeers, Plane, dial, listen};
 use crate::mesh::net::{self, Conn, OpenError};
 use crate::mesh::shared::{Cmd, DialReply, MeshShared};
-use crate::mesh::{Budget, LogLimit, MeshError, MeshEvent, node_of};
+use crate::mesh::{Budget, LogLimit, MeshError, MeshEvent, Refusal, node_of};
 
 /// The grace period in which a rejected peer can read the reason.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
@@ -33,6 +33,10 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
         let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node, process: shared.process() };
         let outcome = dial(&mut stream, &peers, plane, |peer| admit_unless_contested(&shared, &conn, node, peer)).await;
         outcome.map(|()| stream).map_err(|error| match error {
+            // Callers retry after this error, and give up after a refusal.
+            AdmitError::Refused(refusal @ Refusal::NoClusterYet) => {
+                MeshError::Broken { node, source: std::io::Error::other(refusal) }
+            }
             AdmitError::Refused(refusal) => MeshError::Refused { at: conn.remote.to_string(), refusal },
             AdmitError::Io(source) => MeshError::Broken { node, source },
         })

@@ -50,6 +50,7 @@ impl MeshDriver {
                 }
             }
         }
+        self.check_earlier_peers();
         if let Some(view) = new_view {
             shared.view.send_replace(Arc::new(view));
         }

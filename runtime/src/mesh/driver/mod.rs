@@ -7,6 +7,7 @@
 
 mod access;
 mod accounts;
+mod binding;
 mod duplicates;
 mod handshake;
 mod idle;
@@ -27,6 +28,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use self::access::UnverifiedLeaders;
+use self::binding::EarlierPeers;
 use self::handshake::{admit_dialed, admit_inbound};
 use super::access::Access;
 use super::access::guard::guard;
@@ -86,6 +88,7 @@ pub(crate) struct MeshDriver {
     seeds: SeedAddresses,
     siblings: Siblings,
     unverified_leaders: UnverifiedLeaders,
+    earlier_peers: EarlierPeers,
     leaving: bool,
 }
 
@@ -111,6 +114,7 @@ impl MeshDriver {
             sweep_at: Instant::now(),
             seeds: SeedAddresses::default(),
             unverified_leaders: UnverifiedLeaders::default(),
+            earlier_peers: EarlierPeers::default(),
             leaving: false,
         }
     }
@@ -370,6 +374,7 @@ impl MeshDriver {
                 let (drain, account) = (self.shared.drain.clone(), self.shared.account_on(&conn, node));
                 let link::Link { tx, rx, .. } =
                     link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, drain, &self.shared.links);
+                self.begin_cluster_news(&conn, node, &tx);
                 self.shared.spawn(guard(self.shared.clone(), conn.clone(), authority, Some(tx.clone())));
                 self.dial_scheduler.connected(node);
                 self.pending_syncs.extend(reply.map(|reply| (conn.id, (node, reply))));
@@ -384,6 +389,7 @@ impl MeshDriver {
     fn on_closed(&mut self, peer: PeerId, id: ConnectionId, cause: Option<&ConnectionError>) {
         self.unadmitted.remove(&id);
         self.streams.remove(&id);
+        self.end_cluster_news(id);
         self.join_conns.remove(&id);
         let Some(node) = node_of(&peer) else { return };
         if let Some((_, reply)) = self.pending_syncs.remove(&id) {
@@ -434,6 +440,8 @@ impl MeshDriver {
             PeerMsg::Duplicate { .. } => {}
             PeerMsg::HasEarlierPeer(true) if access >= Access::Worker => self.refuse_outdated_cluster(conn, sender),
             PeerMsg::HasEarlierPeer(_) => {}
+            PeerMsg::Cluster(news) if access == Access::Full => self.on_cluster_news(conn, sender, news),
+            PeerMsg::Cluster(_) => {}
             PeerMsg::Release => self.on_release_request(sender, conn),
             PeerMsg::Released => self.release(sender, conn),
             PeerMsg::Full => {
