@@ -16,6 +16,11 @@ mod node_config;
 mod order_tests;
 pub mod testing;
 
+/// Backs up a cluster, and starts a new one from a backup or from the data directory of one voter.
+pub mod backup {
+    pub use crate::node::backup::{BackupError, create, recover, restore, restore_replacing};
+}
+
 pub use data_dir::DataDir;
 #[doc(hidden)]
 pub use data_dir::SkippedDirectory;

@@ -183,6 +183,7 @@ pub mod entities {
 }
 #[cfg(feature = "entities")]
 pub use starling_entities::entity;
+pub use starling_actors::backup;
 pub use starling_files as files;
 #[cfg(feature = "frame")]
 pub use starling_frame as frame;

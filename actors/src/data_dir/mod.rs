@@ -114,6 +114,8 @@ const NUMBERED_DIRS_MAX: u32 = 256;
 const LOCK_FILE: &str = "lock";
 /// The name of the directory with the files of the quorum.
 pub(crate) const QUORUM_DIRECTORY: &str = "quorum";
+/// The name of the file with the revoked tickets.
+pub(crate) const ACCESS_FILE: &str = "access";
 /// The name of the file with the node's key pair.
 const IDENTITY_FILE: &str = "identity";
 /// The name and the size of the file that tests for free space. The first files of a quorum take less.

@@ -242,6 +242,17 @@ impl LinkAcceptor {
                 let term = inboxes.term.borrow().unwrap_or_default();
                 return super::entities::welcome(link, term).await.map_or((), |it| entities.serve_admin(it));
             }
+            (Ok(Hello::Backup), Some(inboxes)) if let Some(quorum_member) = &self.quorum_member => {
+                let term = inboxes.term.borrow().unwrap_or_default();
+                let serving = super::backup::serve(
+                    link,
+                    term,
+                    quorum_member.quorum.clone(),
+                    #[cfg(feature = "entities")]
+                    self.entities.as_ref().map(|service| service.entities().admin()),
+                );
+                return Box::pin(serving).await.unwrap_or_default();
+            }
             (Ok(Hello::EntityOverview), _) => {
                 #[cfg(feature = "entities")]
                 let overview = || self.entities.as_ref()?.overview();

@@ -4,6 +4,7 @@
 //! `node_config` and `data_dir`. Only `embedded` and `testing` import this module.
 
 mod actor_host;
+pub(crate) mod backup;
 mod cluster_identity;
 mod coordination_actor;
 mod crash;

@@ -55,15 +55,13 @@ use super::{
 };
 use crate::data_dir::addresses::RecordedAddresses;
 use crate::data_dir::stored::StoredDirectory;
-use crate::data_dir::{ClaimedDirectory, DataDir, peers};
+use crate::data_dir::{ACCESS_FILE, ClaimedDirectory, DataDir, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_link::background::spawn;
 use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
 
-/// The name of the file with the revoked tickets, in the data directory.
-const ACCESS_FILE: &str = "access";
 /// The inbox length at which an actor applies backpressure.
 const INBOX_FULL: usize = 4096;
 /// The longest time that a worker looks for a scheduler in the mesh that it has joined.

@@ -9,8 +9,8 @@ use crate::commands::manual;
 #[cfg(feature = "frame")]
 use crate::commands::sql;
 use crate::commands::{
-    access, actors, autoscale, client, dask_command, data, doctor, explain, jobs, profile, replay, retire, settings,
-    ssh, status, submit,
+    access, actors, autoscale, backup, client, dask_command, data, doctor, explain, jobs, profile, replay, retire,
+    settings, ssh, status, submit,
 };
 #[cfg(feature = "dashboard")]
 use crate::commands::{dashboard, top};
@@ -55,9 +55,15 @@ pub(crate) enum NodeCommand {
     Jobs(jobs::JobsOptions),
     /// List the named actors of a running cluster, with their types, nodes and states.
     Actors(actors::ActorsOptions),
-    /// Show the entity types of a running cluster with their hosts, or inspect, repair, back up or restore entities.
+    /// Show the entity types of a running cluster with their hosts, or inspect and repair entities.
     #[cfg(feature = "entities")]
     Entities(Box<entities::EntitiesOptions>),
+    /// Write all durable state of a running cluster to a file: entities, actors, jobs and revoked tickets.
+    Backup(backup::BackupOptions),
+    /// Make a new data directory from a backup. A node on it is the only voter of a new cluster.
+    Restore(backup::RestoreOptions),
+    /// Make a stopped node the only voter of a new cluster with its state, after most voters are lost for good.
+    Recover(backup::RecoverOptions),
     /// Print the results of a detached job as JSON.
     Result(jobs::ResultOptions),
     /// Cancel any client's job, and kill its running calls. An unfinished detached job is deleted with its results.

@@ -43,8 +43,8 @@ use crate::commands::manual;
 #[cfg(feature = "frame")]
 use crate::commands::sql;
 use crate::commands::{
-    access, actors, autoscale, client, dask_command, data, doctor, explain, jobs, profile, replay, retire, settings,
-    ssh, status, submit,
+    access, actors, autoscale, backup, client, dask_command, data, doctor, explain, jobs, profile, replay, retire,
+    settings, ssh, status, submit,
 };
 #[cfg(feature = "dashboard")]
 use crate::commands::{dashboard, top};
@@ -116,6 +116,9 @@ fn run_command(cli: Cli, matches: &ArgMatches, args: &[OsString]) -> Result<(), 
         Some(NodeCommand::Actors(options)) => actors::actors(&options),
         #[cfg(feature = "entities")]
         Some(NodeCommand::Entities(options)) => entities::entities(&options),
+        Some(NodeCommand::Backup(options)) => backup::back_up(&options.file, &options.connection),
+        Some(NodeCommand::Restore(options)) => backup::restore(&options),
+        Some(NodeCommand::Recover(options)) => backup::recover(&options),
         Some(NodeCommand::Result(options)) => jobs::result(&options),
         Some(NodeCommand::Cancel(options)) => jobs::cancel(&options),
         Some(NodeCommand::Forget(options)) => jobs::forget(&options),

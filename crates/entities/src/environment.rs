@@ -24,6 +24,11 @@ pub trait Environment: Send + Sync + 'static {
     fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
     /// Opens a connection, which the leader passes to [`serve_admin`](crate::embed::EntityService::serve_admin).
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
+    /// Writes a backup of the whole cluster to a file, and returns its size.
+    fn back_up(&self, _path: std::path::PathBuf) -> BoxFuture<'static, Result<u64, crate::AdminError>> {
+        let error = crate::AdminError::Unavailable("only the entities of a node can be backed up".to_owned());
+        Box::pin(std::future::ready(Err(error)))
+    }
     /// What the network knows about a node that has no session with the leader.
     fn presence(&self, _node: NodeId) -> Presence {
         Presence::Ended

@@ -63,7 +63,7 @@ pub use topics::{Subscription, Topic};
 /// What a node or the simulator needs to run entities.
 #[doc(hidden)]
 pub mod embed {
-    pub use crate::admin::backup::{BackupStream, restore};
+    pub use crate::admin::backup::BackupStream;
     pub use crate::clock::ClockSkew;
     pub use crate::environment::{ConnectError, Connection, Environment, Presence};
     pub use crate::host::runs::polled_handler;

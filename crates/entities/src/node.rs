@@ -76,8 +76,8 @@ impl Entities {
 
     /// The operations of an operator: listing, showing and deleting states, dead letters, versions and backups.
     pub fn admin(&self) -> EntityAdmin {
-        let node = Arc::clone(&self.node);
-        EntityAdmin::new(move || node.environment.connect_as_admin())
+        let (node, backup_node) = (Arc::clone(&self.node), Arc::clone(&self.node));
+        EntityAdmin::new(move || node.environment.connect_as_admin(), move |path| backup_node.environment.back_up(path))
     }
 }
 

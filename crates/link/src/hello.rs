@@ -104,6 +104,8 @@ pub enum Hello {
     /// As [`Hello::Worker`], for a worker that has a user's tasks. [`Hello::open`] leaves the build out for a node of
     /// protocol 15.
     WorkerOfBuild { info: WorkerInfo, kinds: Vec<KindInfo>, build: BuildInfo },
+    /// To the leader: requests the table and the ledger for a backup. Parts of a backup follow the [`Welcome`].
+    Backup,
 }
 
 impl Hello {
@@ -130,6 +132,7 @@ impl Hello {
             Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker),
             Hello::ActorSeries => LinkTerms::new("the counters of actors", Viewer, Worker).since(V16),
             Hello::ActorCounts => LinkTerms::new("the number of actors", Viewer, Full).since(V16),
+            Hello::Backup => LinkTerms::new("a backup", Full, Full).since(V16),
             Hello::EntityAdmin => LinkTerms::new("managing entities", Full, Full),
             Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full),
             Hello::Commits => LinkTerms::new("the health of the leader", Viewer, Full),

@@ -28,7 +28,7 @@ pub enum QuorumError {
     #[error(
         "{place} is damaged ({what}): this node has acknowledged its contents to others, so it must not vote without \
          it: while the other voters run, start the node as a new one, with another --data-dir and with --join of one of \
-         them; without them, use `entities recover` on an intact directory, or `entities restore`"
+         them; without them, use `recover` on an intact directory, or `restore` a backup"
     )]
     Damaged {
         /// The file.

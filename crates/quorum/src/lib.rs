@@ -26,9 +26,10 @@
 //! - `succession`: the transfer of leadership. `rollback`: members that have lost acknowledged entries.
 //! - `health`: slow and hung disks, and the resignation of a leader that has one.
 //! - `compaction`: snapshots, and the length of the log. `conflict`: nodes of two clusters that meet. `recovery`: a new
-//!   cluster from the state of an old one.
+//!   cluster from the state of an old one. [`backup`]: the file of a backup.
 
 mod answer;
+pub mod backup;
 mod compaction;
 mod config;
 mod conflict;

@@ -28,7 +28,8 @@ pub struct BackupOrigin {
 }
 
 /// Makes `node` the only voter of a new cluster, which has the rows of `storage` and all entries of the node's log. The
-/// ledger is that of `backup`, if there is one. The call blocks, and can be repeated after a crash.
+/// ledger is that of `backup`, if there is one. A program without entities has no `storage`. The call blocks, and can
+/// be repeated after a crash.
 ///
 /// Entries that were never committed count too, and those that only other voters had are lost. The new cluster's terms
 /// are later than the old one's, whose other nodes cannot join it with their files.
@@ -38,22 +39,24 @@ pub struct BackupOrigin {
 pub fn found_anew(
     node: NodeId,
     disk: Box<dyn Disk>,
-    storage: Arc<dyn TableStorage>,
+    storage: Option<Arc<dyn TableStorage>>,
     backup: Option<BackupOrigin>,
     unix_seconds: u64,
 ) -> Result<(), QuorumError> {
     let (store, snapshot) = QuorumStore::open(node, disk)?;
     let io_error = |source| QuorumError::Io { place: store.path().to_owned(), source };
-    let (table, snapshot_end) = (Table::new(storage), snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id));
+    let (table, snapshot_end) = (storage.map(Table::new), snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id));
     let applied = AppliedLedger::new(&store, snapshot, watch::Sender::default())?;
-    applied.check_table(&store, Some(&table))?;
-    let stored_index = table.storage().index().map_err(io_error)?;
+    applied.check_table(&store, table.as_ref())?;
+    let stored_index = table.as_ref().map_or(Ok(None), |table| table.storage().index()).map_err(io_error)?;
     // Entries of an earlier term than the snapshot's are left from before it was installed.
     let entries = store.entries(snapshot_end.map_or(0, |id| id.index + 1), u64::MAX, u64::MAX);
     for entry in entries.into_iter().take_while(|entry| Some(entry.log_id) > snapshot_end) {
-        applied.apply(entry, Some(&table));
+        applied.apply(entry, table.as_ref());
     }
-    stored_index.into_iter().for_each(|index| table.trim_memtable(index));
+    if let Some((table, index)) = table.as_ref().zip(stored_index) {
+        table.trim_memtable(index);
+    }
     let (cluster, mut ledger) = match backup {
         Some(backup) => (Some(ClusterId::restored(&backup)), backup.ledger),
         None => (store.hard_state().cluster.map(ClusterId::recovered), LedgerState::clone(&applied.ledger())),
@@ -61,6 +64,9 @@ pub fn found_anew(
     let Some(cluster) = cluster.filter(|_| ledger.terms_after != Term::default()) else {
         return Err(QuorumError::Config("the data directory has no state of a cluster"));
     };
+    if ledger.has_table() && table.is_none() {
+        return Err(QuorumError::Config("the cluster has entities: build this program with the feature `entities`"));
+    }
 
     let hard_state = store.hard_state();
     let last = store.last().max(snapshot_end);
@@ -78,7 +84,7 @@ pub fn found_anew(
 
     let mut disk = store.close();
     files::leave_cluster(hard_state, cluster, &ledger, last, &mut *disk).map_err(io_error)?;
-    if ledger.has_table() {
+    if let Some(table) = table.filter(|_| ledger.has_table()) {
         table.flush_blocking(last.index).map_err(io_error)?;
     }
     files::replace_history(&meta, &ledger, &mut *disk).map_err(io_error)

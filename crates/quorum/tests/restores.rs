@@ -65,7 +65,7 @@ impl Machines {
 
     async fn restore(&self, backup: BackupOrigin) {
         let (disk, storage) = self.files[4].clone();
-        found_anew(id(4), Box::new(disk), storage, Some(backup), founding_time()).unwrap();
+        found_anew(id(4), Box::new(disk), Some(storage), Some(backup), founding_time()).unwrap();
         self.start(&[4]).await;
         sleep(OUTAGE_TIME).await;
         sleep(SETTLE_TIME).await;

@@ -8,6 +8,7 @@ mod actor_threads;
 mod array_frames;
 #[cfg(feature = "array")]
 mod arrays;
+mod backups;
 mod blocking;
 mod common;
 mod default_secret;

@@ -2,22 +2,23 @@
 
 mod recovery;
 
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, sink, stream};
+use futures::{FutureExt, StreamExt, TryFutureExt, sink, stream};
 use parking_lot::Mutex;
 use starling_client::Cluster;
 use starling_context::NodeResources;
 use starling_core::ids::{NodeId, Term};
 use starling_entities::embed::{
-    ConnectError, Connection, EntityService, EntityType, Environment, Presence, ServiceConfig, polled_handler,
+    ConnectError, Connection, EntityService, EntityType, Environment, Presence, RedbStorage, ServiceConfig, polled_handler,
 };
 use starling_entities::{AdminError, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
 use starling_link::question::ask;
 use starling_link::{Hello, Leaders, NodeStatus, Welcome, encode_one, no_leader_reason};
-use starling_quorum::Quorum;
+use starling_quorum::{Quorum, TableStorage};
 use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError};
 use starling_runtime::os::crashes;
 use starling_runtime::unix_time;
@@ -25,12 +26,13 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-pub(super) use self::recovery::storage_in;
 pub use self::recovery::{recover, restore, restore_replacing};
-use super::{Node, NodeHandle};
+use super::{Node, NodeHandle, backup};
 use crate::metrics::{entity_metrics, name_of};
 use crate::node_config::{MeshOptions, NodeRole};
 
+/// The file with the state of entities, in the quorum's directory.
+const ENTITIES_FILE: &str = "entities.redb";
 /// The duration of one search for the leader, and of the diagnosis after a failed one.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(200);
@@ -105,8 +107,19 @@ pub(super) fn with_clock_skews(mut status: NodeStatus, entities: &Entities) -> N
 
 /// The operations of an operator on the entities of a client's cluster.
 pub fn admin_of(cluster: &Cluster) -> EntityAdmin {
-    let (mesh, leaders) = (cluster.mesh().clone(), Leaders::new());
-    EntityAdmin::new(move || connect_to_leader(mesh.clone(), leaders.clone(), Hello::EntityAdmin).boxed())
+    admin_on(cluster.mesh())
+}
+
+pub(super) fn admin_on(mesh: &Mesh) -> EntityAdmin {
+    let (mesh, backup_mesh, leaders) = (mesh.clone(), mesh.clone(), Leaders::new());
+    EntityAdmin::new(
+        move || connect_to_leader(mesh.clone(), leaders.clone(), Hello::EntityAdmin).boxed(),
+        move |path| backup::write(backup_mesh.clone(), &path).err_into().boxed(),
+    )
+}
+
+pub(super) fn storage_in(quorum_directory: &Path) -> Arc<dyn TableStorage> {
+    Arc::new(RedbStorage::new(quorum_directory.join(ENTITIES_FILE)))
 }
 
 /// The entities of a node. Dropping this stops them.
@@ -218,6 +231,10 @@ impl Environment for MeshEnvironment {
 
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
         self.open(Hello::EntityAdmin)
+    }
+
+    fn back_up(&self, path: PathBuf) -> BoxFuture<'static, Result<u64, AdminError>> {
+        backup::write(self.mesh.clone(), &path).err_into().boxed()
     }
 
     fn presence(&self, node: NodeId) -> Presence {

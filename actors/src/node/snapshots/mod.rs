@@ -9,6 +9,7 @@
 //!
 //! Snapshots are also in the bounded cache of `starling_remote`.
 
+pub(super) mod backup;
 mod client;
 mod file;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -19,7 +19,7 @@ use super::file;
 use super::wire::{Replica, SnapshotRecord};
 
 /// The name of the folder in the data directory.
-const FOLDER: &str = "snapshots";
+pub(in crate::node) const FOLDER: &str = "snapshots";
 /// The largest number of threads that wait for the disk.
 const DISK_THREADS_MAX: usize = 16;
 

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod actors;
 pub(crate) mod autoscale;
+pub(crate) mod backup;
 pub(crate) mod client;
 #[cfg(feature = "dashboard")]
 pub(crate) mod dashboard;

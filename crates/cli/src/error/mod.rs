@@ -111,6 +111,8 @@ pub(crate) enum CliError {
     Client(Box<ClientError>),
     #[error(transparent)]
     Actors(#[from] ActorsError),
+    #[error("{}", sanitize(&.0.to_string()))]
+    Backup(#[from] starling_actors::backup::BackupError),
     #[cfg(feature = "entities")]
     #[error(transparent)]
     Entities(#[from] starling_entities::AdminError),
@@ -214,6 +216,7 @@ impl CliError {
             | CliError::Cluster(_)
             | CliError::Client(_)
             | CliError::Actors(_)
+            | CliError::Backup(_)
             | CliError::Files(_)
             | CliError::Result(_)
             | CliError::Interrupted

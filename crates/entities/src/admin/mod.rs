@@ -1,6 +1,6 @@
 //! What an operator does with the entities of a running cluster: [`EntityAdmin`]. It needs none of their types.
 //!
-//! - `wire`: its messages to the leader. `backup`: the file of a backup.
+//! - `wire`: its messages to the leader. `backup`: the rows of a backup.
 
 pub(crate) mod backup;
 pub(crate) mod wire;
@@ -34,11 +34,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Items, and the cursor of the next request.
 type Page<T, Cursor> = (Vec<T>, Option<Cursor>);
 type Connect = dyn Fn() -> BoxFuture<'static, Result<Connection, ConnectError>> + Send + Sync;
+type BackUp = dyn Fn(PathBuf) -> BoxFuture<'static, Result<u64, AdminError>> + Send + Sync;
 
 /// Inspects, repairs and backs up the entities of a cluster. It needs the cluster's secret.
 #[derive(Clone)]
 pub struct EntityAdmin {
     connect: Arc<Connect>,
+    back_up: Arc<BackUp>,
 }
 
 /// The reason why an operation of an operator has failed.
@@ -130,8 +132,9 @@ impl EntityAdmin {
     #[doc(hidden)]
     pub fn new(
         connect: impl Fn() -> BoxFuture<'static, Result<Connection, ConnectError>> + Send + Sync + 'static,
+        back_up: impl Fn(PathBuf) -> BoxFuture<'static, Result<u64, AdminError>> + Send + Sync + 'static,
     ) -> EntityAdmin {
-        EntityAdmin { connect: Arc::new(connect) }
+        EntityAdmin { connect: Arc::new(connect), back_up: Arc::new(back_up) }
     }
 
     /// The types with their versions and hosts, and the cluster's metrics.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::protocol::EntityOverview;
-use starling_quorum::TableWrite;
+use starling_quorum::backup::BackupPart;
 
 use crate::ids::{EntityId, MessageId};
 use crate::mail::StoredDeadLetter;
@@ -61,13 +61,3 @@ pub(crate) enum AdminResponse {
 /// The reason why the leader has not carried out a request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Refusal(pub(crate) String);
-
-/// A part of a backup, as it is sent and stored.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum BackupPart {
-    /// Rows, which replace those of earlier parts.
-    Rows(Vec<TableWrite>),
-    /// The next chunk of the encoded ledger.
-    Ledger(Bytes),
-    End,
-}

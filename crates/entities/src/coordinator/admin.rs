@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::protocol::{EntityHost, EntityOverview, EntityTypeOverview};
+use starling_quorum::backup::{BackupPart, final_parts, lineage_row};
 use starling_quorum::{Row, TableError, TableWrite};
 use tokio::sync::oneshot;
 
 use super::Coordinator;
 use super::writer::Writer;
-use crate::admin::backup::lineage_row;
-use crate::admin::wire::{AdminRequest, AdminResponse, BackupPart, Refusal};
+use crate::admin::wire::{AdminRequest, AdminResponse, Refusal};
 use crate::environment::Connection;
 use crate::error::EntityError;
 use crate::ids::{EntityId, KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, shard_of};
@@ -22,7 +22,7 @@ use crate::mail::{Content, DEAD_LETTERS, MailChange, StoredDeadLetter, dead_lett
 use crate::record::{DAMAGED_RECORD, DUE_PREFIX, Record, due_bound, due_key, parse_due_key, record_key, type_end};
 use crate::session::SILENCE_TIMEOUT;
 
-/// The size of the rows that one job reads, and of a chunk of the ledger.
+/// The size of the rows that one job reads.
 const PAGE_BYTES: usize = 1024 * 1024;
 /// The size of the changes by which a backup may fall behind.
 const BACKLOG_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -99,10 +99,10 @@ impl Coordinator {
                 let ledger = backup.lock().ledger.take();
                 if let Some(ledger) = ledger {
                     drop(backup);
-                    for chunk in encode_row(&*ledger)?.chunks(PAGE_BYTES) {
-                        send(&Ok(AdminResponse::Backup(BackupPart::Ledger(Bytes::copy_from_slice(chunk))))).await?;
+                    for part in final_parts(&ledger) {
+                        send(&Ok(AdminResponse::Backup(part))).await?;
                     }
-                    break send(&Ok(AdminResponse::Backup(BackupPart::End))).await?;
+                    break;
                 } else if !matches!(answer, Ok(AdminResponse::Backup(_))) {
                     break;
                 }

@@ -1,6 +1,7 @@
 //! What operators do among the faults, and what must hold afterwards.
 
-use std::path::Path;
+use std::error::Error;
+use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +9,9 @@ use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::Term;
 use starling_core::protocol::LedgerEntry;
-use starling_entities::embed::restore;
 use starling_entities::{Entities, Entity};
-use starling_quorum::{View, found_anew};
+use starling_quorum::backup::{BackupPart, BackupReader, BackupWriter};
+use starling_quorum::{BackupOrigin, TableStorage, View, found_anew};
 
 use super::history::{Backup, History};
 use super::probes::{Mine, Trigger, delete_note};
@@ -120,7 +121,7 @@ impl EntityRun {
         let lengths = (has_lease && view.leader == Some(node.id)).then(|| self.history.lock().lengths());
         let number = self.lose_all_but(number).await;
         let node = &self.cluster.nodes[number];
-        let recovered = found_anew(node.id, Box::new(node.disk.mount()), Arc::new(node.table.open()), None, 0);
+        let recovered = found_anew(node.id, Box::new(node.disk.mount()), Some(Arc::new(node.table.open())), None, 0);
         recovered.map_err(|error| format!("the recovery has failed: {error}"))?;
         self.continue_from(number, lengths).await.map(|()| "recover")
     }
@@ -132,8 +133,8 @@ impl EntityRun {
         let node = &self.cluster.nodes[number];
         let (disk, table) = (Box::new(node.disk.mount()), Arc::new(node.table.open()));
         let now = self.cluster.connections.founded().0 / Term::before_founding(1, 0).0 + 1;
-        restore((Path::new("backup"), &file[..]), node.id, disk, table, now, false)
-            .map_err(|error| error.to_string())?;
+        let origin = restore_rows(&file, &*table).map_err(|error| error.to_string())?;
+        found_anew(node.id, disk, Some(table), Some(origin), now).map_err(|error| error.to_string())?;
         self.continue_from(number, Some(lengths)).await.map(|()| Some("restore"))
     }
 
@@ -174,12 +175,26 @@ impl EntityRun {
 
 pub(super) async fn back_up(entities: Entities, history: Arc<Mutex<History>>) -> Option<()> {
     let lengths = history.lock().lengths();
-    let (mut stream, mut file) = (entities.admin().backup_stream().await.ok()?, Vec::new());
-    while let Some(chunk) = stream.next().await.ok()? {
-        file.extend(chunk);
-    }
+    let mut stream = entities.admin().backup_stream().await.ok()?;
+    let mut writer = BackupWriter::new(Cursor::new(Vec::new())).ok()?;
+    let ledger = loop {
+        let part = stream.next_part().await.ok()?;
+        if let Some(ledger) = writer.add(&part).ok()? {
+            break ledger;
+        }
+    };
+    let file = writer.finish(&ledger).ok()?.into_inner();
     history.lock().backup = Some(Backup { file, lengths });
     Some(())
+}
+
+/// Writes the rows of a backup to an empty table.
+fn restore_rows(file: &[u8], table: &dyn TableStorage) -> Result<BackupOrigin, Box<dyn Error>> {
+    let mut reader = BackupReader::new(file)?;
+    while let Some(BackupPart::Rows(rows)) = reader.next_part()? {
+        table.write(0, &rows)?;
+    }
+    Ok(reader.into_origin(false)?)
 }
 
 /// Retries the posts and reminders of journals, which are set aside if faults have hit all their attempts.

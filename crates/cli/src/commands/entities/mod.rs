@@ -1,19 +1,19 @@
-//! `node entities`, which inspects, repairs and backs up the entities of a cluster.
+//! `node entities`, which inspects and repairs the entities of a cluster.
 
 mod cbor_json;
 
-use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
-use starling_actors::{admin_of, recover, restore, restore_replacing};
+use starling_actors::admin_of;
 use starling_core::ids::NodeId;
 use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, RetriedLetters, StoredEntity};
 use starling_runtime::command::command_name;
 
 use self::cbor_json::json_of;
+use super::backup;
 use crate::cluster::connect::connect;
 use crate::cluster::connection::ConnectionOptions;
 use crate::error::CliError;
@@ -47,25 +47,12 @@ enum EntitiesCommand {
     Discard(Connected<LetterArgument>),
     /// Host a new version of a type although some nodes have an earlier one. This cannot be undone.
     AcceptVersion(Connected<VersionArguments>),
-    /// Write a consistent backup of a running cluster to a file.
-    Backup(Connected<FileArgument>),
-    /// Make a new data directory from a backup. A node on it is the only voter of a new cluster.
-    Restore {
-        #[command(flatten)]
-        backup: FileArgument,
-        /// The new data directory.
-        #[arg(long, value_name = "DIRECTORY")]
-        data_dir: PathBuf,
-        /// Stop the original cluster when the two meet, even if it still serves.
-        #[arg(long)]
-        replace: bool,
-    },
-    /// Make a stopped node the only voter of a new cluster with its state, after most voters are lost for good.
-    Recover {
-        /// The node's data directory.
-        #[arg(long, value_name = "DIRECTORY")]
-        data_dir: PathBuf,
-    },
+    /// The same as `node backup`.
+    Backup(backup::BackupOptions),
+    /// The same as `node restore`.
+    Restore(backup::RestoreOptions),
+    /// The same as `node recover`.
+    Recover(backup::RecoverOptions),
 }
 
 /// The arguments of a command for a running cluster.
@@ -124,12 +111,6 @@ struct LetterArgument {
     id: String,
 }
 
-#[derive(Debug, Args)]
-struct FileArgument {
-    /// The file of the backup.
-    file: PathBuf,
-}
-
 /// Runs `node entities`.
 pub(crate) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
     let Some(command) = &options.command else { return overview(&options.connection) };
@@ -169,17 +150,11 @@ pub(crate) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
         EntitiesCommand::AcceptVersion(command) => command.run(options, async |admin, version| {
             Ok(admin.accept_version(&version.of.type_name, version.number).await?)
         }),
-        EntitiesCommand::Backup(command) => command.run(options, async |admin, FileArgument { file }| {
-            let bytes = bytesize::ByteSize(admin.backup(file).await?);
-            print(format_args!("wrote {bytes} to {}", file.display()))
-        }),
-        EntitiesCommand::Restore { backup, data_dir, replace: true } => {
-            print_next_steps(restore_replacing(&backup.file, data_dir).map(|()| data_dir)?)
+        EntitiesCommand::Backup(command) => {
+            backup::back_up(&command.file, &merge_options(&options.connection, &command.connection))
         }
-        EntitiesCommand::Restore { backup, data_dir, replace: false } => {
-            print_next_steps(restore(&backup.file, data_dir).map(|()| data_dir)?)
-        }
-        EntitiesCommand::Recover { data_dir } => print_next_steps(recover(data_dir).map(|()| data_dir)?),
+        EntitiesCommand::Restore(command) => backup::restore(command),
+        EntitiesCommand::Recover(command) => backup::recover(command),
     }
 }
 
@@ -245,13 +220,6 @@ async fn retry(admin: EntityAdmin, arguments: &RetryArguments) -> Result<(), Cli
     let RetriedLetters { retried, skipped, .. } = admin.retry_all(arguments.type_name.as_deref()).await?;
     print(format_args!(
         "retried: {retried}; skipped, since they have crashed a process or are applied in part: {skipped}"
-    ))
-}
-
-fn print_next_steps(data_dir: &std::path::Path) -> Result<(), CliError> {
-    print(format_args!(
-        "{} has the only voter of a new cluster: start a node on it, and let the others join with empty directories",
-        data_dir.display()
     ))
 }
 
