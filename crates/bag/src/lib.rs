@@ -79,6 +79,7 @@
 //! ```
 
 mod aggregate;
+mod closures;
 mod combine;
 // Not `csv`, which `use starling::bag::*` would bring into conflict with the crate of that name.
 pub mod csv_files;

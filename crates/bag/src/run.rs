@@ -16,6 +16,7 @@ use super::plan::{
     BagPlan, BagSource, BagStep, CsvRange, Grouping, MergeSpec, Program, StageEnd, StagePartition, StageSource,
 };
 use super::stage::{merge_call, program, stage_call, value_call};
+use crate::closures::ClosureDescription;
 use crate::combine::tasks::{pick, unkeyed};
 use crate::csv_files::ScanResult;
 
@@ -28,9 +29,13 @@ const INLINE_BYTES_MAX: u64 = 16 << 10;
 /// Programs up to this many bytes are inlined in each task's arguments.
 pub(crate) const PROGRAM_BYTES_MAX: u64 = 4 << 10;
 
-/// The program of a stage, as an argument of its tasks.
-#[derive(Clone)]
-pub(crate) enum SharedProgram {
+/// The program of a stage, as its tasks get it.
+pub(crate) struct SharedProgram {
+    argument: ProgramArgument,
+    pub(crate) closures: ClosureDescription,
+}
+
+enum ProgramArgument {
     /// A small program, which each task's arguments contain.
     Inline(Program),
     /// The future of a large program, which workers fetch once.
@@ -39,9 +44,9 @@ pub(crate) enum SharedProgram {
 
 impl IntoArg<Program> for &SharedProgram {
     fn into_arg(self, args: &mut ArgList) {
-        match self {
-            SharedProgram::Inline(program) => program.clone().into_arg(args),
-            SharedProgram::Shared(program) => program.into_arg(args),
+        match &self.argument {
+            ProgramArgument::Inline(program) => program.clone().into_arg(args),
+            ProgramArgument::Shared(program) => program.into_arg(args),
         }
     }
 }
@@ -129,11 +134,12 @@ impl<'a> BagRun<'a> {
     /// The program as an argument of its stage's tasks.
     pub(crate) fn program(&self, steps: &[BagStep], end: &StageEnd) -> SharedProgram {
         let built = Program { steps: steps.to_vec(), end: end.clone() };
+        let closures = ClosureDescription::of_program(&built);
         if built.nbytes() <= PROGRAM_BYTES_MAX {
-            return SharedProgram::Inline(built);
+            return SharedProgram { argument: ProgramArgument::Inline(built), closures };
         }
         // The program's task is not tracked for progress, since the client would then fetch its result.
-        SharedProgram::Shared(self.cluster.submit(program::task(built)))
+        SharedProgram { argument: ProgramArgument::Shared(self.cluster.submit(program::task(built))), closures }
     }
 
     /// Submits the plan's tasks for the partitions `selection`, and returns the outputs of its last stage, in order.
@@ -336,7 +342,7 @@ impl<'a> BagRun<'a> {
         let mut program = None;
         self.tree(outputs, |run, inputs| {
             let program = program.get_or_insert_with(|| run.program(steps, end));
-            run.submit(stage_call(StageSource::Inputs, &*program, inputs))
+            run.submit(stage_call(StageSource::Inputs, program, inputs))
         })
     }
 

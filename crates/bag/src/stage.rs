@@ -18,9 +18,11 @@ use starling_runtime::value::Value;
 
 use super::plan::{BagStep, CsvRange, MergeSpec, Program, StageEnd, StagePartition, StageSource};
 use super::render::render_sink;
+use super::run::SharedProgram;
 use super::select::{GatedSink, SelectByIndex};
 use super::source::SkippedRecords;
 use super::statistics::statistic_sink;
+use crate::closures::{ClosureDescription, ExchangedTypes};
 use crate::combine::tasks::first_per_key;
 use crate::csv_files::{CsvError, fault};
 use starling_files::csv_parse::{CsvLayout, DialectOptions, RowReader};
@@ -29,24 +31,23 @@ use starling_files::csv_parse::{CsvLayout, DialectOptions, RowReader};
 /// by key, the output is `Parts` of `Buckets`, so that other tasks can take one part each.
 pub(crate) fn stage_call(
     partition: impl Into<StagePartition>,
-    program: impl IntoArg<Program>,
+    program: &SharedProgram,
     inputs: impl IntoArg<Vec<Arc<Buckets>>>,
 ) -> Call<Buckets> {
-    Call::new(&STAGE).arg::<StagePartition>(partition.into()).arg::<Program>(program).arg::<Vec<Arc<Buckets>>>(inputs)
+    let call = Call::new(&STAGE).arg::<StagePartition>(partition.into()).arg::<Program>(program);
+    program.closures.add_to(call.arg::<Vec<Arc<Buckets>>>(inputs))
 }
 
 /// Runs a program over a single item, the value of another task.
-pub(crate) fn value_call(
-    partition: StagePartition,
-    program: impl IntoArg<Program>,
-    value: Future<Value>,
-) -> Call<Buckets> {
-    Call::new(&VALUE).arg::<StagePartition>(partition).arg::<Program>(program).arg::<Value>(value)
+pub(crate) fn value_call(partition: StagePartition, program: &SharedProgram, value: Future<Value>) -> Call<Buckets> {
+    let call = Call::new(&VALUE).arg::<StagePartition>(partition).arg::<Program>(program);
+    program.closures.add_to(call.arg::<Value>(value))
 }
 
 /// Merges keyed outputs.
 pub(crate) fn merge_call(spec: MergeSpec, inputs: Vec<Future<Buckets>>) -> Call<Buckets> {
-    Call::new(&MERGE).arg::<MergeSpec>(spec).arg::<Vec<Arc<Buckets>>>(inputs)
+    let closures = ClosureDescription::of_merge(&spec);
+    closures.add_to(Call::new(&MERGE).arg::<MergeSpec>(spec).arg::<Vec<Arc<Buckets>>>(inputs))
 }
 
 // These tasks are registered by hand, since `#[task]` cannot return a `FailureCause` directly.
@@ -58,6 +59,8 @@ static STAGE: TaskDef = TaskDef {
     entries: || {
         value_entries(|args| {
             let (partition, program) = (args.shared::<StagePartition>(0)?, args.shared::<Program>(1)?);
+            let reads_encoded_items = matches!(partition.source, StageSource::Inputs | StageSource::Numbers(_));
+            ExchangedTypes::of_program(&program)?.check(args, 3, reads_encoded_items)?;
             let inputs = args.list_shared(2)?;
             output(&program, |sink| feed(sink, &partition.source, &inputs), &partition)
         })
@@ -72,6 +75,7 @@ static VALUE: TaskDef = TaskDef {
     entries: || {
         value_entries(|args| {
             let (partition, program) = (args.shared::<StagePartition>(0)?, args.shared::<Program>(1)?);
+            ExchangedTypes::of_program(&program)?.check(args, 3, true)?;
             let value = args.value(2)?;
             output(&program, |sink| stop_to_result(sink.push_value(&value)), &partition)
         })
@@ -83,7 +87,13 @@ static MERGE: TaskDef = TaskDef {
     signature: "(MergeSpec,Vec<Buckets>) -> Buckets",
     version: 0,
     json: None,
-    entries: || entries(|args| merge(&*args.shared::<MergeSpec>(0)?, &args.list_shared(1)?)),
+    entries: || {
+        entries(|args| {
+            let spec = args.shared::<MergeSpec>(0)?;
+            ExchangedTypes::of_merge(&spec)?.check(args, 2, true)?;
+            merge(&spec, &args.list_shared(1)?)
+        })
+    },
 };
 
 inventory::submit! { Linked(&STAGE) }
@@ -249,18 +259,23 @@ fn end_sink(end: &StageEnd, partition: &StagePartition) -> Result<NextSink, Fail
 
 /// Wraps a sink for the items that `function` takes.
 fn typed(function: &FnRef, sink: AnySink) -> Result<NextSink, FailureCause> {
-    Ok(NextSink::Typed(sink, function.resolve()?.takes.ok_or_else(|| invalid_plan("take items"))?))
+    Ok(NextSink::Typed(sink, item_type_of(function)?))
+}
+
+/// The type of the items that `function` takes.
+pub(super) fn item_type_of(function: &FnRef) -> Result<ItemType, FailureCause> {
+    function.resolve()?.takes.ok_or_else(|| invalid_plan("take items"))
 }
 
 pub(super) fn fold_fns(op: &FnRef) -> Result<&'static FoldFns, FailureCause> {
     op.resolve()?.fold.as_ref().ok_or_else(|| invalid_plan("fold"))
 }
 
-fn key_fns(key: &FnRef) -> Result<&'static KeyFns, FailureCause> {
+pub(super) fn key_fns(key: &FnRef) -> Result<&'static KeyFns, FailureCause> {
     key.resolve()?.key.as_ref().ok_or_else(|| invalid_plan("give keys"))
 }
 
-fn step_fns(step: &BagStep) -> Result<(&FnRef, &'static Through), FailureCause> {
+pub(super) fn step_fns(step: &BagStep) -> Result<(&FnRef, &'static Through), FailureCause> {
     let function = step.function().ok_or_else(|| invalid_plan("do this step"))?;
     let fns = function.resolve()?;
     let through = match step {

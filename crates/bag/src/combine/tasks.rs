@@ -3,16 +3,20 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use starling_core::failure::FailureCause;
 use starling_macros::task;
 use starling_runtime::parts::Parts;
-use starling_runtime::task::items::{BlockBuilder, Bucket, Buckets, ItemBlock, KeyTable, encode_to};
+use starling_runtime::task::items::{
+    BlockBuilder, Bucket, Buckets, ItemBlock, KeyTable, append_value_layout, encode_to, value_layout,
+};
 use starling_runtime::task::{Call, Entries, Future, IntoArg, Linked, TaskDef, inventory};
-use starling_runtime::value::{Encoded, Value};
+use starling_runtime::value::{Data, Encoded, Value};
 
+use crate::closures::ExchangedTypes;
 use crate::plan::{Program, StageEnd};
 use crate::run::SharedProgram;
-use crate::stage::{entries, feed_inputs, fold_fns, invalid_plan, stop_to_result};
+use crate::stage::{entries, feed_inputs, fold_fns, invalid_plan, item_type_of, stop_to_result};
 
 /// Joins hash partition `part` of the left and right shuffle outputs.
 pub(crate) fn join_call(
@@ -54,12 +58,13 @@ pub(crate) fn accumulate_call(
     carry: Option<Future<Buckets>>,
 ) -> Call<Buckets> {
     let inputs: Vec<_> = std::iter::once(items).chain(carry).collect();
-    Call::new(&ACCUMULATE).arg::<Program>(program).arg::<Vec<Arc<Buckets>>>(inputs)
+    program.closures.add_to(Call::new(&ACCUMULATE).arg::<Program>(program).arg::<Vec<Arc<Buckets>>>(inputs))
 }
 
-/// Encodes a partition's items as one list, which readers decode as a `Vec<T>`.
-pub(crate) fn list_call<T>(items: impl IntoArg<Buckets>) -> Call<Vec<T>> {
-    Call::new(&LIST).arg::<Buckets>(items)
+/// Encodes a partition's items as one list, which readers decode as a `Vec<T>`. The list gets the client's layout of
+/// that type, like any other value.
+pub(crate) fn list_call<T: Data>(items: impl IntoArg<Buckets>) -> Call<Vec<T>> {
+    Call::new(&LIST).arg::<Buckets>(items).arg::<Option<Bytes>>(value_layout::<T>())
 }
 
 /// Picks one bucket of a split output, so that its reader need not fetch the others.
@@ -127,7 +132,13 @@ static ACCUMULATE: TaskDef = TaskDef {
     signature: "(Program,Vec<Buckets>) -> Buckets",
     version: 0,
     json: None,
-    entries: || entries(|args| accumulate(&*args.shared::<Program>(0)?, &args.list_shared(1)?)),
+    entries: || {
+        entries(|args| {
+            let program = args.shared::<Program>(0)?;
+            ExchangedTypes::of_program(&program)?.check(args, 2, true)?;
+            accumulate(&program, &args.list_shared(1)?)
+        })
+    },
 };
 
 static LIST: TaskDef = TaskDef {
@@ -135,7 +146,14 @@ static LIST: TaskDef = TaskDef {
     signature: "(Buckets) -> Vec<T>",
     version: 0,
     json: None,
-    entries: || Entries { call: Arc::new(|args| list(&*args.shared::<Buckets>(0)?)), items: None },
+    entries: || Entries {
+        call: Arc::new(|args| {
+            // Clients of 0.5.0 send no layout.
+            let layout: Option<Bytes> = if args.len() > 1 { args.owned(1)? } else { None };
+            list(&*args.shared::<Buckets>(0)?, layout.as_deref())
+        }),
+        items: None,
+    },
 };
 
 inventory::submit! { Linked(&JOIN) }
@@ -284,17 +302,20 @@ fn accumulate(program: &Program, inputs: &[Arc<Buckets>]) -> Result<Buckets, Fai
     }
     let zero = if carry.is_empty() { initial.as_deref() } else { carried_state };
     let sink = (fold_fns(op)?.scan)(&op.captures, zero, carry.is_empty())?;
-    let mut sink = op.resolve()?.takes.ok_or_else(|| invalid_plan("take items"))?.decode(sink)?;
+    let mut sink = item_type_of(op)?.decode(sink)?;
     stop_to_result(feed_inputs(&mut *sink, items))?;
     sink.finish()
 }
 
-fn list(items: &Buckets) -> Result<Value, FailureCause> {
+fn list(items: &Buckets, layout: Option<&[u8]>) -> Result<Value, FailureCause> {
     let mut head = Vec::new();
     encode_to(&count(items), &mut head)?;
     for (key, item) in item_slices(items)? {
         head.extend_from_slice(key);
         head.extend_from_slice(item);
+    }
+    if let Some(layout) = layout {
+        append_value_layout(&mut head, layout);
     }
     Ok(Value::Encoded(Encoded { head: head.into(), buffers: Vec::new() }))
 }

@@ -4,7 +4,7 @@ use starling_core::failure::FailureCause;
 
 use super::flatten::FlattenSink;
 use super::sink::{AnySink, DecodeSink, EncodeSink, RawSink, Sink, Stop};
-use super::{Buckets, Makes};
+use super::{Buckets, Makes, layouts};
 use crate::value::Data;
 
 /// A stateful filter, called once per item in order. Returns true to keep the item.
@@ -17,6 +17,9 @@ pub struct ItemType {
     encode: fn(Box<dyn RawSink>) -> AnySink,
     elements: fn(Box<dyn RawSink>) -> AnySink,
     gate: fn(AnySink, Gate) -> Makes<AnySink>,
+    pub(super) name: fn() -> &'static str,
+    pub(super) layout: fn() -> Option<&'static [u8]>,
+    pub(super) find_conflict: fn(&[u8]) -> Option<String>,
 }
 
 impl ItemType {
@@ -27,6 +30,9 @@ impl ItemType {
             encode: EncodeSink::<A>::erased,
             elements: |next| AnySink::new::<A>(FlattenSink::new(next)),
             gate: |next, gate| Ok(AnySink::new::<A>(GatedSink::<A> { gate, next: next.typed()? })),
+            name: std::any::type_name::<A>,
+            layout: layouts::list_layout::<A>,
+            find_conflict: layouts::find_conflict::<A>,
         }
     }
 

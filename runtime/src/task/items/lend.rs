@@ -297,6 +297,7 @@ where
             }))
         };
         Some(KeyFns {
+            gives: ItemType::of::<V::Owned>(),
             extract: Box::new(move |encoded| Ok(AnyKey::new(key(encoded)?))),
             partition: Box::new(move |encoded, count| Ok(AnySink::new(PartitionSink::new(key(encoded)?, count)))),
         })

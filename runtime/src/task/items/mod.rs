@@ -10,6 +10,7 @@ mod cell;
 mod flatten;
 mod handle;
 mod item_type;
+mod layouts;
 mod lend;
 mod per_partition;
 mod record;
@@ -29,6 +30,7 @@ pub use handle::{
     FnRef, Outcome, OutcomeNone, OutcomePlain, OutcomeResult, Param, Params, PlainFn, Ref, TaskClosure, TaskFn, never,
 };
 pub use item_type::{Gate, ItemType};
+pub use layouts::{ExchangedType, ItemLayouts, append_value_layout, value_layout};
 pub use lend::{
     BorrowedIterShape as Many, BorrowedRefShape as One, BorrowingIterFn as GivesMany, Lends, NoOutput, lends_many,
     lends_one,
@@ -99,6 +101,8 @@ pub struct KeyFns {
     pub extract: Extract,
     /// Makes a sink that splits items by key.
     pub partition: Partition,
+    /// The type of the keys.
+    pub gives: ItemType,
 }
 
 /// Builds a top-k sink from a closure's captures and k. The output is in descending key order, and ties keep their
@@ -129,6 +133,8 @@ pub struct FoldFns {
     pub scan: Scan,
     /// Makes a sink that combines states.
     pub merge: Merge,
+    /// The type of the states.
+    pub state: ItemType,
 }
 
 /// The item-wise entry points of a function. Each is present if the function's signature allows it.

@@ -404,6 +404,7 @@ impl<C: Data, A: Data, R: Data, W: ApplyRef<A, R>, M: ClosureFactory<C, W>> HasK
         };
         let key_for_partition = key.clone();
         Some(KeyFns {
+            gives: ItemType::of::<R>(),
             extract: Box::new(move |encoded| Ok(AnyKey::new(key(encoded)?))),
             partition: Box::new(move |encoded, count| {
                 Ok(AnySink::new(PartitionSink::new(key_for_partition(encoded)?, count)))
@@ -620,6 +621,7 @@ impl<C: Data, S: Data, A: Data, W: FoldStep<S, A>, M: ClosureFactory<C, W>> HasF
         let make_scan = self.make.clone();
         let state = |zero: Option<&[u8]>| zero.map(decode::<S>).transpose();
         Some(FoldFns {
+            state: ItemType::of::<S>(),
             fold: Box::new(move |encoded, zero| {
                 Ok(AnySink::new::<A>(FoldSink { f: make(captures(encoded)?), state: state(zero)? }))
             }),
