@@ -22,6 +22,13 @@ use tokio::time::{sleep, timeout};
 /// The first byte of the requests that protocol 10 accepts.
 pub const VERSION_OF_V10: u8 = 2;
 
+/// The number of variants of a request in protocol 15.
+const REQUESTS_OF_V15: u8 = 11;
+/// The position of a request's variant, after the version and the id of the cluster.
+const VARIANT_OFFSET: usize = 17;
+/// The variants of the answers that end with the member's protocol since protocol 16.
+const ANSWERS_WITH_PROTOCOL: [u8; 3] = [0, 1, 4];
+
 pub fn id(number: u8) -> NodeId {
     NodeId([number; 32])
 }
@@ -42,6 +49,8 @@ struct NetworkState {
     cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The nodes that refuse requests as those of protocol 10 do.
     outdated: BTreeSet<NodeId>,
+    /// The nodes that behave as those of protocol 15 do.
+    previous_release: BTreeSet<NodeId>,
     /// The size of the requests that each node has got.
     received_bytes: BTreeMap<NodeId, usize>,
 }
@@ -63,7 +72,12 @@ impl Transport for SimTransport {
             let node = node.ok_or_else(|| TransportError("the node is not running".to_owned()))?;
             *net.0.lock().unwrap().received_bytes.entry(to).or_default() += request.len();
             let is_refused = net.0.lock().unwrap().outdated.contains(&to) && request[0] != VERSION_OF_V10;
-            let answer = node.answer(from, if is_refused { Bytes::new() } else { request }).await;
+            let is_previous_release = net.0.lock().unwrap().previous_release.contains(&to);
+            let is_refused = is_refused || (is_previous_release && request[VARIANT_OFFSET] >= REQUESTS_OF_V15);
+            let mut answer = node.answer(from, if is_refused { Bytes::new() } else { request }).await;
+            if is_previous_release && ANSWERS_WITH_PROTOCOL.contains(&answer[0]) {
+                answer.truncate(answer.len() - 1);
+            }
             net.traverse_link(to, from).await?;
             Ok(answer)
         }
@@ -134,6 +148,16 @@ impl Net {
             outdated.insert(id(number))
         } else {
             outdated.remove(&id(number))
+        };
+    }
+
+    /// Sets whether a node simulates protocol 15: it refuses the later requests, and does not report its protocol.
+    pub fn set_previous_release(&self, number: u8, is_previous_release: bool) {
+        let previous_release = &mut self.0.lock().unwrap().previous_release;
+        if is_previous_release {
+            previous_release.insert(id(number))
+        } else {
+            previous_release.remove(&id(number))
         };
     }
 
