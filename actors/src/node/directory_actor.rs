@@ -11,9 +11,11 @@ use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, Mesh};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 use super::actor_host::NodeActor;
 use super::leader_term::LeaderTerm;
+use super::lease_holders::LeaseHolders;
 use super::serving;
 use starling_link::background::spawn_on;
 use starling_link::{Outbox, Welcome};
@@ -36,7 +38,11 @@ pub(crate) enum DirectoryInput {
     /// The link is closed.
     LinkClosed { link: LinkId },
     /// Membership has declared a node dead, or the node has left.
-    NodeDown { node: NodeId },
+    NodeDown { node: NodeId, has_left: bool },
+    /// An earlier leader lists the nodes that had names at the end of its term.
+    LeaseHolders { term: Term, nodes: Vec<NodeId> },
+    /// This node's quorum has shut down. The reply is the task that sends its list of lease holders, if there is one.
+    Leave { reply: oneshot::Sender<Option<JoinHandle<()>>> },
     /// Asks for the term, and whether the actor of this name is starting for the first time. Only a leader replies.
     DescribeStart { name: String, reply: oneshot::Sender<(LeaderTerm, bool)> },
     /// Asks for the number of actors in each state. Only a leader replies.
@@ -58,6 +64,8 @@ pub(crate) struct DirectoryTerm {
     pub(crate) ledger: Arc<LedgerState>,
     /// The nodes that will probably report the names that they hold.
     pub(crate) expected: Vec<NodeId>,
+    /// True if further nodes may have a lease of an earlier term.
+    pub(crate) has_unknown_lease_holders: bool,
 }
 
 pub(crate) struct DirectoryActor {
@@ -71,11 +79,13 @@ pub(crate) struct DirectoryActor {
     /// The number of the last link. No number is used twice.
     next_link: u64,
     effects: Effects,
+    lease_holders: LeaseHolders,
 }
 
 struct LeadingDirectory {
     machine: Directory,
     term: LeaderTerm,
+    mesh: Mesh,
     /// Entries to propose, in order.
     to_log: mpsc::Sender<Vec<Proposal>>,
 }
@@ -91,21 +101,36 @@ impl DirectoryActor {
             links: HashMap::new(),
             next_link: 0,
             effects: Effects::default(),
+            lease_holders: LeaseHolders::default(),
         }
     }
 
     fn begin_term(&mut self, initial: DirectoryTerm) {
         self.end_term();
-        let DirectoryTerm { term, mesh, ledger, expected } = initial;
+        let DirectoryTerm { term, mesh, ledger, mut expected, has_unknown_lease_holders } = initial;
         let (to_log, proposals) = mpsc::channel(PENDING_PROPOSALS_MAX);
-        spawn_on(&self.runtime, propose_entries(term.clone(), mesh, proposals, self.inbox.clone()));
-        let machine = Directory::new(term.id, self.now(), expected);
-        self.leader_state = Some(LeadingDirectory { machine, term, to_log });
+        spawn_on(&self.runtime, propose_entries(term.clone(), mesh.clone(), proposals, self.inbox.clone()));
+        expected.retain(|node| !mesh.has_left(*node));
+        let mut machine = Directory::new(term.id, self.now(), expected);
+        if has_unknown_lease_holders {
+            machine.expect_unknown_lease_holders();
+        }
+        self.leader_state = Some(LeadingDirectory { machine, term, mesh, to_log });
         for spec in ledger.actors.values() {
             self.event(Event::Restored(spec.clone()));
         }
         if let Some(leader_state) = &mut self.leader_state {
             leader_state.machine.inherit_given_up(ledger.given_up());
+        }
+        self.inherit_lease_holders();
+    }
+
+    /// Gives the machine the previous leader's list of the nodes with names, if that has come.
+    fn inherit_lease_holders(&mut self) {
+        let Some(LeadingDirectory { term, mesh, .. }) = &self.leader_state else { return };
+        if let Some(mut nodes) = self.lease_holders.take_for(term.id) {
+            nodes.retain(|node| !mesh.has_left(*node));
+            self.event(Event::LeaseHolders(nodes));
         }
     }
 
@@ -129,7 +154,12 @@ impl DirectoryActor {
 
     /// Closes all links and drops the machine.
     fn end_term(&mut self) {
-        self.leader_state = None;
+        if let Some(LeadingDirectory { machine, term, mesh, .. }) = self.leader_state.take()
+            && let Some(nodes) = machine.lease_holders()
+        {
+            self.lease_holders.record_own(term, mesh, nodes);
+        }
+        self.lease_holders.send_if_final(&self.runtime);
         self.close_links();
         self.effects = Effects::default();
     }
@@ -197,10 +227,11 @@ impl NodeActor for DirectoryActor {
     const TICK: Option<Duration> = Some(Duration::from_millis(100));
 
     fn needs_ticks(&self) -> bool {
-        self.leader_state.is_some()
+        self.leader_state.is_some() || self.lease_holders.has_unsent_list()
     }
 
     fn tick(&mut self) {
+        self.lease_holders.send_if_final(&self.runtime);
         if self.leader_state.is_some() && self.has_leader_lease() {
             self.event(Event::Tick);
         }
@@ -230,7 +261,17 @@ impl NodeActor for DirectoryActor {
                 }
             }
             DirectoryInput::LinkClosed { link } => self.drop_link(link),
-            DirectoryInput::NodeDown { node } => self.event(Event::NodeDown { node }),
+            DirectoryInput::NodeDown { node, has_left: true } => self.event(Event::NodeLeft { node }),
+            DirectoryInput::NodeDown { node, has_left: false } => self.event(Event::NodeDown { node }),
+            DirectoryInput::LeaseHolders { term, nodes } => {
+                self.lease_holders.record(term, nodes);
+                self.inherit_lease_holders();
+            }
+            DirectoryInput::Leave { reply } => {
+                self.end_term();
+                // An error means that the node has stopped waiting.
+                let _ = reply.send(self.lease_holders.take_sending());
+            }
             DirectoryInput::DescribeStart { name, reply } => {
                 if let Some(LeadingDirectory { machine, term, .. }) = &self.leader_state {
                     // An error means that the node has stopped waiting.
@@ -320,6 +361,16 @@ pub(crate) async fn restore(inbox: &Inbox<DirectoryInput>, name: String) -> Opti
         applied.changed().await.ok()?;
     }
     Some(outcome.map(drop))
+}
+
+/// Waits until a node that has led has told its successor which nodes have names. Its quorum must have shut down.
+pub(crate) async fn leave(inbox: &Inbox<DirectoryInput>) {
+    let (reply, sending) = oneshot::channel();
+    inbox.push(DirectoryInput::Leave { reply });
+    if let Ok(Some(sending)) = sending.await {
+        // Without the list, the successor only waits longer.
+        let _ = sending.await;
+    }
 }
 
 /// Serves the link of a node or client until it is closed.

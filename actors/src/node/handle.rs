@@ -92,7 +92,7 @@ impl NodeHandle {
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> io::Result<Addr<A>> {
         let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
-        self.threads.start(threads, mailbox, create_actor)?;
+        self.threads.start(threads, mailbox, None, create_actor)?;
         Ok(Addr::new(sender))
     }
 
@@ -111,7 +111,7 @@ impl NodeHandle {
         threads: Threads,
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> Result<RemoteAddr<A>, StartError> {
-        let start = |mailbox| self.threads.start(Some(threads), mailbox, create_actor);
+        let start = |mailbox, lease| self.threads.start(Some(threads), mailbox, Some(lease), create_actor);
         self.actors().lookup_or_start(name.into(), || !self.leader_health.is_leaving(), start).await
     }
 

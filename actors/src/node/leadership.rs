@@ -142,7 +142,8 @@ impl Leadership {
                 term: leader_term.clone(),
                 mesh: self.mesh.clone(),
                 ledger: quorum.ledger(),
-                expected: if is_first { Vec::new() } else { self.expected_nodes() },
+                expected: self.expected_nodes(),
+                has_unknown_lease_holders: !is_first && !self.is_standalone(),
             },
         )));
         self.inboxes.scheduler.push(scheduler_actor::SchedulerInput::BeginTerm(Box::new(
@@ -189,6 +190,12 @@ impl Leadership {
         let members = self.mesh.members();
         let member_ids = members.iter().filter(|member| member.info.role != Role::Client).map(|member| member.node);
         member_ids.chain(placeholder).collect()
+    }
+
+    /// Returns whether no other node or client can have had a link to this cluster's leader.
+    fn is_standalone(&self) -> bool {
+        let is_only_voter = self.quorum_member.quorum.view().borrow().voters.len() == 1;
+        is_only_voter && self.mesh.listen_addrs().is_empty() && self.quorum_member.saved_peers().is_empty()
     }
 
     /// Announces this leader to every node, so that none waits for the previous scheduler.

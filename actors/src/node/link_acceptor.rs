@@ -81,7 +81,9 @@ impl LinkAcceptor {
                     }
                     self.registry.inbox.push(registry_actor::RegistryInput::NodeDown(node));
                     if let Some(inboxes) = &self.inboxes {
-                        inboxes.directory.push(directory_actor::DirectoryInput::NodeDown { node });
+                        // A node that has come back already may have names again.
+                        let has_left = self.mesh.has_left(node);
+                        inboxes.directory.push(directory_actor::DirectoryInput::NodeDown { node, has_left });
                         let is_gone = reason == DownReason::Left || self.mesh.has_ended(node);
                         inboxes.scheduler.push(scheduler_actor::SchedulerInput::NodeDown { node, is_gone });
                         // A lease is released early only if the node announced that it leaves. Otherwise it expires.
@@ -114,6 +116,7 @@ impl LinkAcceptor {
         // drop them.
         let has_leader_lease =
             self.quorum_member.as_ref().is_some_and(|member| member.quorum.has_leader_lease().is_some());
+        let directory = self.inboxes.as_ref().map(|inboxes| inboxes.directory.clone());
         let leader_inboxes = self.inboxes.filter(|inboxes| has_leader_lease && inboxes.term.borrow().is_some());
         let hello = decode_hello(hello);
         let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leader_inboxes) {
@@ -162,6 +165,12 @@ impl LinkAcceptor {
                 return question::answer(link, async { directory_actor::counts(&inboxes?.directory).await }).await;
             }
             (Ok(Hello::Leads { term }), _) => return self.leaders.observe_claim(&self.mesh, term, link.peer),
+            (Ok(Hello::LeaseHolders { term, nodes }), _) => {
+                if let Some(directory) = directory.filter(|_| member_may_lead(&self.mesh, link.peer)) {
+                    directory.extend_when_free([directory_actor::DirectoryInput::LeaseHolders { term, nodes }]).await;
+                }
+                return question::answer(link, async {}).await;
+            }
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();
                 let status = super::status::query_status(&self.mesh, &self.name, &self.leaders, quorum_member);

@@ -24,6 +24,7 @@ mod join_retries;
 mod leader_health;
 mod leader_term;
 mod leadership;
+mod lease_holders;
 mod limits;
 mod link_acceptor;
 mod lost_peers;

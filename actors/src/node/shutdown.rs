@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::Mesh;
 use starling_runtime::store::Store;
 use tokio::runtime::Handle;
@@ -9,6 +10,7 @@ use tokio::sync::{OnceCell, watch};
 use tokio::task::AbortHandle;
 
 use super::departure::Departure;
+use super::directory_actor::{self, DirectoryInput};
 use super::quorum_member::QuorumMember;
 use super::snapshots::SnapshotServer;
 use super::threads::StopRequest;
@@ -21,6 +23,8 @@ pub(super) struct Shutdown {
     /// The snapshots that this node keeps for spawned actors.
     pub(super) snapshots: Arc<SnapshotServer>,
     pub(super) quorum_member: Option<QuorumMember>,
+    /// The directory, on a node that may lead.
+    pub(super) directory: Option<Inbox<DirectoryInput>>,
     pub(super) mesh: Mesh,
     pub(super) store: Arc<Store>,
     /// The runtime on which the node has started.
@@ -47,6 +51,9 @@ impl Shutdown {
         if let Some(quorum_member) = &self.quorum_member {
             departure.hand_over(quorum_member).await;
             quorum_member.quorum.clone().shutdown().await;
+        }
+        if let Some(directory) = &self.directory {
+            directory_actor::leave(directory).await;
         }
         #[cfg(feature = "entities")]
         departure.entities.close();

@@ -299,6 +299,7 @@ impl Startup {
             registration_task: OnceLock::new(),
             snapshots: snapshots.clone(),
             quorum_member: self.quorum_member.clone(),
+            directory: self.inboxes.as_ref().map(|inboxes| inboxes.directory.clone()),
             mesh: self.mesh.clone(),
             store: self.store.clone(),
             runtime: tokio::runtime::Handle::current(),

@@ -1,8 +1,7 @@
 //! The connection from a node or client to the leader's directory of named actors.
 //!
-//! On each new link a node reports the names that its actors hold, and then executes the directory's commands. After
-//! [`SUSPEND_GRACE`] without a link, it suspends its named actors, because their names may have been reassigned by
-//! then. A client connects lazily, on its first request.
+//! On each new link a node reports the names that its actors hold. It then executes the directory's commands, and
+//! renews the [lease](crate::directory_lease) of those names. A client connects lazily, on its first request.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -14,6 +13,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, GRACE_US, HOST_LEFT, Incarnation, NodeInfo, ToNode};
 use starling_core::ids::Term;
+use starling_core::protocol::V16;
 use starling_remote::{Actors, Directory, EndReason};
 use starling_runtime::mesh::{Link, Mesh, Role};
 use tokio::runtime::Handle;
@@ -22,11 +22,9 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::background::spawn_on;
+use crate::directory_lease::{self, LeaseKeeper};
 use crate::{Hello, Leaders, MessageReceiver, Outbox, Welcome, next_messages};
 
-/// The time without a link after which a node suspends its named actors. The directory waits longer before it reassigns
-/// their names.
-const SUSPEND_GRACE: Duration = Duration::from_secs(4);
 /// The timeout of one search for the leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two searches.
@@ -81,13 +79,20 @@ struct DirectoryLinkShared {
     is_leaving: AtomicBool,
     /// The time at which the last link was opened, if there has been one.
     linked_at: watch::Sender<Option<Instant>>,
-    outbox: watch::Sender<Option<Outbox<FromNode>>>,
+    link: watch::Sender<Option<OpenLink>>,
     /// True once the directory knows the names that this node holds.
     is_confirmed: watch::Sender<bool>,
     /// Locked while messages are added to the outbox, so that reports and held names stay in order.
     reports: Mutex<Reports>,
     pending_requests: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
     next_request_id: AtomicU64,
+}
+
+/// A link that is open for requests.
+#[derive(Clone)]
+struct OpenLink {
+    outbox: Outbox<FromNode>,
+    protocol: u32,
 }
 
 #[derive(Default)]
@@ -117,7 +122,7 @@ impl DirectoryLink {
                 is_started: AtomicBool::new(false),
                 is_leaving: AtomicBool::new(false),
                 linked_at: watch::Sender::new(None),
-                outbox: watch::Sender::new(None),
+                link: watch::Sender::new(None),
                 is_confirmed: watch::Sender::new(false),
                 reports: Mutex::default(),
                 pending_requests: Mutex::default(),
@@ -145,13 +150,13 @@ impl DirectoryLink {
 
     /// Returns whether the link is open. A leader closes it when it loses its quorum.
     pub fn is_connected(&self) -> bool {
-        self.shared.outbox.borrow().is_some()
+        self.shared.link.borrow().is_some()
     }
 
     /// Reports that an actor spawned here has started or stopped, over this link or the next one.
     pub fn report(&self, report: FromNode) {
         let mut reports = self.shared.reports();
-        if let Some(outbox) = &*self.shared.outbox.borrow() {
+        if let Some(OpenLink { outbox, .. }) = &*self.shared.link.borrow() {
             // If the outbox is closed, the next link begins with the names that are held then.
             let _ = outbox.send([report]);
         } else if reports.waiting.len() < REPORTS_MAX {
@@ -181,60 +186,55 @@ impl DirectoryLink {
     fn report_end(&self, reports: &mut Reports, end: FromNode) {
         if let Some(ends) = &mut reports.ends_during_report {
             ends.push(end);
-        } else if let Some(outbox) = &*self.shared.outbox.borrow() {
+        } else if let Some(OpenLink { outbox, .. }) = &*self.shared.link.borrow() {
             let _ = outbox.send([end]);
         }
     }
 
     async fn stay_connected(self, actors: Actors) {
         let shared = &*self.shared;
-        let mut suspend_at = None;
+        let mut keeper = LeaseKeeper::default();
         while !shared.mesh.is_closed() {
-            if suspend_at.is_none_or(|at| at <= Instant::now()) && shared.leaders.have_left(&shared.mesh) {
-                suspend_at = None;
-                actors.suspend(false);
-            }
+            keeper.check_unlinked(&shared.mesh, &shared.leaders, &actors);
+            let outage_at = keeper.outage_at;
             let opened = tokio::select! {
                 opened = shared.open() => opened,
-                () = sleep_until(suspend_at.unwrap_or_else(Instant::now)), if suspend_at.is_some() => {
-                    suspend_at = None;
-                    if !shared.leaders.have_left(&shared.mesh) {
-                        tracing::warn!("this node finds no leader: its actors stop answering under their names");
-                        actors.suspend(true);
-                    }
-                    continue;
-                }
+                () = sleep_until(outage_at.unwrap_or_else(Instant::now)), if outage_at.is_some() => continue,
             };
             match opened {
                 Some((link, term)) => {
-                    self.serve(link, term, &actors).await;
-                    suspend_at = Some(Instant::now() + SUSPEND_GRACE);
+                    let announcement = keeper.on_linked(link.protocol() >= V16, &actors);
+                    self.serve(link, term, announcement, &actors).await;
+                    keeper.on_unlinked(&shared.mesh);
                 }
                 None => sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
-    /// Serves both directions of a link until it is closed.
-    async fn serve(&self, link: Link, term: Term, actors: &Actors) {
+    /// Serves both directions of a link until it is closed. `announcement` is `None` if the leader grants no leases.
+    async fn serve(&self, link: Link, term: Term, announcement: Option<FromNode>, actors: &Actors) {
         let shared = &*self.shared;
-        let outbox = Outbox::new();
+        let (outbox, protocol, is_leased) = (Outbox::new(), link.protocol(), announcement.is_some());
         outbox.start(link.tx, term);
         shared.linked_at.send_replace(Some(Instant::now()));
-        self.report_names(&outbox, actors).await;
+        // If the outbox is closed, another link follows.
+        let _ = outbox.send(announcement);
+        self.report_names(OpenLink { outbox: outbox.clone(), protocol }, actors).await;
         let mut messages = MessageReceiver::new(link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
-                messages.into_iter().for_each(|message| self.handle_message(message, actors));
+                messages.into_iter().for_each(|message| self.handle_message(message, is_leased, actors));
             }
         };
         tokio::select! {
             () = reading => tracing::debug!("the link to the directory is closed"),
+            () = directory_lease::renew(actors, &outbox), if is_leased => tracing::debug!("the directory is gone"),
             () = shared.leaders.later_than(term) => tracing::debug!("another node leads"),
         }
         {
             let _reports = shared.reports();
-            shared.outbox.send_replace(None);
+            shared.link.send_replace(None);
         }
         outbox.close();
         // Pending requests are retried by their callers.
@@ -243,8 +243,8 @@ impl DirectoryLink {
 
     /// Begins a link with the names that this node holds, and then opens it for requests. A node may hold a million, so
     /// other tasks run between two batches.
-    async fn report_names(&self, outbox: &Outbox<FromNode>, actors: &Actors) {
-        let shared = &*self.shared;
+    async fn report_names(&self, link: OpenLink, actors: &Actors) {
+        let (shared, outbox) = (&*self.shared, &link.outbox);
         // If the outbox is closed, another link follows.
         let _ = outbox.send([shared.introduction()]);
         shared.reports().ends_during_report = Some(Vec::new());
@@ -258,7 +258,7 @@ impl DirectoryLink {
                 if outbox.send([FromNode::Names { names, is_last }]).is_err() || is_last {
                     let ends = reports.ends_during_report.take().unwrap_or_default();
                     let _ = outbox.send(reports.waiting.drain(..).chain(ends));
-                    shared.outbox.send_replace(Some(outbox.clone()));
+                    shared.link.send_replace(Some(link.clone()));
                     return;
                 }
             }
@@ -266,7 +266,7 @@ impl DirectoryLink {
         }
     }
 
-    fn handle_message(&self, message: ToNode, actors: &Actors) {
+    fn handle_message(&self, message: ToNode, is_leased: bool, actors: &Actors) {
         match message {
             ToNode::Answer { ask, answer } => {
                 if let Some(response_tx) = self.shared.pending_requests().remove(&ask) {
@@ -274,7 +274,11 @@ impl DirectoryLink {
                     let _ = response_tx.send(answer);
                 }
             }
+            ToNode::LeaseGranted(renewal) => actors.lease().extend(renewal),
             ToNode::Confirmed => {
+                if !is_leased {
+                    actors.lease().waive();
+                }
                 actors.suspend(false);
                 self.shared.is_confirmed.send_replace(true);
             }
@@ -294,6 +298,7 @@ impl DirectoryLink {
                 // An actor must not drain if another may hold its name already.
                 if !(was_spawned && is_over) {
                     actors.let_go(actor);
+                    self.release(name, actor);
                 }
             }
         }
@@ -318,24 +323,27 @@ impl Directory for DirectoryLink {
         let shared = self.shared.clone();
         let time_limit = match question {
             Ask::Find(_) => LOOKUP_TIMEOUT,
-            Ask::Spawn(_) | Ask::Stop(_) => SPAWN_TIMEOUT,
-            Ask::Claim { .. } | Ask::List => REQUEST_TIMEOUT,
+            Ask::Spawn(_) | Ask::Stop(_) | Ask::StopSpec { .. } => SPAWN_TIMEOUT,
+            Ask::Claim { .. } | Ask::List | Ask::FindSpec(_) => REQUEST_TIMEOUT,
         };
         Box::pin(async move {
             let mut retry_loop = pin!(async {
+                if let Ask::Stop(name) = &question {
+                    return shared.stop_actor(name).await;
+                }
                 loop {
-                    if let Some(answer) = shared.request_once(&question).await {
-                        return answer;
+                    if let Some(answer) = shared.request_once(&shared.wait_for_link().await, &question).await {
+                        return Ok(answer);
                     }
                 }
             });
             let mut answer = timeout(time_limit, &mut retry_loop).await;
-            let is_linked = shared.outbox.borrow().is_some();
+            let is_linked = shared.link.borrow().is_some();
             let linked_at = shared.linked_at.borrow().filter(|_| is_linked);
             if let (Err(_), Ask::Find(_), Some(linked_at)) = (&answer, &question, linked_at) {
                 answer = timeout_at(linked_at + RESTORE_TIMEOUT + LOOKUP_TIMEOUT, retry_loop).await;
             }
-            answer.map_err(|_| format!("the cluster's leader has not answered within {time_limit:?}"))
+            answer.map_err(|_| format!("the cluster's leader has not answered within {time_limit:?}"))?
         })
     }
 
@@ -378,22 +386,55 @@ impl DirectoryLinkShared {
         }
     }
 
-    /// Sends a request over the current link, or the next one. `None` if that link is lost before the response.
-    async fn request_once(&self, question: &Ask) -> Option<Answer> {
-        let mut outbox_rx = self.outbox.subscribe();
-        // The sender lives as long as `self`.
-        let outbox = outbox_rx.wait_for(Option::is_some).await.ok()?.clone()?;
+    /// Stops the actor that has this name now, and no later one, however often the link is lost.
+    async fn stop_actor(&self, name: &str) -> Result<Answer, String> {
+        let mut spec = None;
+        loop {
+            let link = self.wait_for_link().await;
+            let request = match spec {
+                None if link.protocol >= V16 => Ask::FindSpec(name.to_owned()),
+                Some(id) if link.protocol >= V16 => Ask::StopSpec { name: name.to_owned(), id },
+                // An older leader stops actors only by name, so the request must not be repeated.
+                None => {
+                    let answer = self.request_once(&link, &Ask::Stop(name.to_owned())).await;
+                    return answer.ok_or_else(|| "the link to the leader was lost before its answer".to_owned());
+                }
+                Some(_) => return Err("a node of an earlier release has become the leader meanwhile".to_owned()),
+            };
+            match self.request_once(&link, &request).await {
+                Some(Answer::Spec(id)) => spec = Some(id),
+                Some(answer) => return Ok(answer),
+                None => {}
+            }
+        }
+    }
+
+    /// The current link, or the next one.
+    async fn wait_for_link(&self) -> OpenLink {
+        let mut link_rx = self.link.subscribe();
+        loop {
+            if let Some(link) = link_rx.borrow_and_update().clone() {
+                return link;
+            }
+            // The sender lives as long as `self`.
+            let _ = link_rx.changed().await;
+        }
+    }
+
+    /// Sends a request over a link. `None` if the link is lost before the response.
+    async fn request_once(&self, link: &OpenLink, question: &Ask) -> Option<Answer> {
+        let mut link_rx = self.link.subscribe();
         let ask = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let (answer, response) = oneshot::channel();
         let guard = PendingRequestGuard { shared: self, ask };
         self.pending_requests().insert(ask, answer);
-        if outbox.send([FromNode::Ask { ask, question: question.clone() }]).is_err() {
+        if link.outbox.send([FromNode::Ask { ask, question: question.clone() }]).is_err() {
             sleep(RETRY_INTERVAL).await;
             return None;
         }
         // If the link closed just before the request was recorded, nothing else would end the wait.
         let link_closed = async {
-            let _ = outbox_rx.wait_for(Option::is_none).await;
+            let _ = link_rx.wait_for(Option::is_none).await;
         };
         let response = tokio::select! {
             biased;

@@ -106,6 +106,8 @@ pub enum Hello {
     WorkerOfBuild { info: WorkerInfo, kinds: Vec<KindInfo>, build: BuildInfo },
     /// To the leader: requests the table and the ledger for a backup. Parts of a backup follow the [`Welcome`].
     Backup,
+    /// To a voter: these nodes had the names of actors when the sender's term ended. The answer is `()`.
+    LeaseHolders { term: Term, nodes: Vec<NodeId> },
 }
 
 impl Hello {
@@ -121,6 +123,7 @@ impl Hello {
             Hello::Registry => LinkTerms::new("the locations of data", Worker, Worker),
             Hello::Quorum => LinkTerms::new("voting", Full, Full),
             Hello::Leads { .. } => LinkTerms::new("leading a cluster", Full, Viewer),
+            Hello::LeaseHolders { .. } => LinkTerms::new("leading a cluster", Full, Full).since(V16),
             Hello::Actors => Actors::TERMS,
             Hello::Python => LinkTerms::new("running Python code", Client, Worker),
             Hello::Access => LinkTerms::new("tickets", Viewer, Worker),

@@ -279,7 +279,7 @@ pub fn member_may_lead(mesh: &Mesh, node: NodeId) -> bool {
     mesh.member(node).is_some_and(|member| may_lead(&member))
 }
 
-fn may_lead(member: &Member) -> bool {
+pub(crate) fn may_lead(member: &Member) -> bool {
     matches!(member.info.role, Role::Scheduler | Role::Auto)
 }
 

@@ -3,6 +3,7 @@
 pub mod background;
 mod dashboard_address;
 mod data_report;
+mod directory_lease;
 mod directory_link;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;

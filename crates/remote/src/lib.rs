@@ -63,7 +63,11 @@ pub use mailbox::delivery::{Accepts, Delivered};
 pub use mailbox::dispatch::Handling;
 #[doc(hidden)]
 pub use mailbox::end_observer::contain_panic;
+#[doc(hidden)]
+pub use mailbox::lease::NodeLease;
 pub use mailbox::metrics::{ActorMetrics, HandlingTimes};
+#[doc(hidden)]
+pub use mailbox::pausing::ActorLease;
 #[doc(hidden)]
 pub use mailbox::turns::share_thread;
 #[doc(hidden)]

@@ -233,6 +233,7 @@ impl Spawner {
         }
         tracing::info!(actor = name, type_name = spec.type_name, "a spawned actor runs");
         directory.report(FromNode::Started { name: name.clone(), incarnation, outcome: Ok(actor) });
+        actors.confirm_start(actor);
         let ending = async {
             tokio::select! {
                 // If its thread ends, the sender is dropped.
@@ -354,7 +355,8 @@ async fn run(
     let start_result = catch_unwind(AssertUnwindSafe(|| def.start(init)));
     // The receivers are gone if the node has stopped.
     match start_result {
-        Ok(Ok(StartedActor { actor, mut running })) => {
+        Ok(Ok(StartedActor { actor, running })) => {
+            let mut running = actors.lease_of(actor).pause_while_expired(running);
             let _ = created_tx.send(Ok(actor));
             let outcome = AssertUnwindSafe(&mut running).catch_unwind().await;
             match &outcome {

@@ -18,7 +18,7 @@ use std::thread::ThreadId;
 use actix::dev::channel::AddressReceiver;
 use actix::{Actor, Arbiter, ArbiterHandle, Context, System};
 use futures::future::LocalBoxFuture;
-use starling_remote::contain_panic;
+use starling_remote::{ActorLease, contain_panic};
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;
@@ -90,18 +90,24 @@ impl ActorThreads {
         Arc::new(ActorThreads { node_system, program_system, pool, stop })
     }
 
-    /// Starts an actor on this mailbox. With `None` it gets a runtime of its own.
+    /// Starts an actor on this mailbox. Without `threads` it gets a runtime of its own. With a lease, it runs only
+    /// while that is valid.
     pub(crate) fn start<A: Actor<Context = Context<A>>>(
         &self,
         threads: Option<Threads>,
         mailbox: AddressReceiver<A>,
+        lease: Option<ActorLease>,
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> io::Result<()> {
         let create = move || -> LocalBoxFuture<'static, ()> {
             let mut context = Context::with_receiver(mailbox);
             let actor = create_actor(&mut context);
             let running = context.into_future(actor);
-            if threads.is_some() { Box::pin(contain_panic(running)) } else { Box::pin(running) }
+            match (threads, lease) {
+                (_, Some(lease)) => Box::pin(contain_panic(lease.pause_while_expired(running))),
+                (Some(_), None) => Box::pin(contain_panic(running)),
+                (None, None) => Box::pin(running),
+            }
         };
         self.start_boxed(threads, Box::new(create))
     }

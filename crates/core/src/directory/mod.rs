@@ -2,7 +2,7 @@
 //!
 //! A new directory starts with the spawned actors in the ledger, and waits for the nodes to report their actors. It
 //! decides nothing else until all expected nodes have reported, or no report has made progress for [`RECOVERY_US`]
-//! microseconds.
+//! microseconds. It gives away no name that the lease of a node may still cover, as the module `leases` describes.
 //!
 //! ```text
 //! spawn: Logging -> Starting -> Running -> Waiting -> Starting ...      exit or node loss, per the restart policy
@@ -18,24 +18,30 @@ use std::sync::Arc;
 use crate::ids::{NodeId, Term, Time};
 use crate::protocol::{GivenUpActor, LedgerEntry};
 
+mod leases;
 mod listing;
 mod registered;
 mod removal;
 mod spawned;
+mod stopping;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+use self::leases::{GrantedLease, InheritedLeases, Standing};
 use self::registered::RegisteredNames;
 use self::spawned::{EndCause, SpawnPhase, SpawnedActor};
 pub use self::wire::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, ActorStatus, Answer, Ask, End, FromNode, HOST_LEFT, HeldName, Holder,
-    Incarnation, LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Restart, STATE_UNAVAILABLE, ToNode,
+    Incarnation, LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Renewal, Restart, STATE_UNAVAILABLE, ToNode,
 };
 
 /// The time that a new directory waits for the reports of nodes, in microseconds.
 pub const RECOVERY_US: u64 = 2_000_000;
-/// The time that a node keeps its names after its link was lost, in microseconds.
+/// The time for which a renewal lets a node's actors use their names, in microseconds.
+pub const LEASE_US: u64 = 4_000_000;
+/// The time that a node keeps its names after a renewal, or after its link was lost, in microseconds. It exceeds the
+/// lease, since clocks run at different rates.
 pub const GRACE_US: u64 = 5_000_000;
 /// The maximum number of names.
 pub const NAMES_MAX: usize = 2_000_000;
@@ -73,11 +79,18 @@ pub enum Event {
         /// The link.
         link: LinkId,
     },
-    /// A node is dead, or has left.
+    /// A node is dead, or is cut off.
     NodeDown {
         /// The node.
         node: NodeId,
     },
+    /// A node has announced its departure.
+    NodeLeft {
+        /// The node.
+        node: NodeId,
+    },
+    /// The previous leader has listed all nodes that had names at the end of its term.
+    LeaseHolders(Vec<NodeId>),
     /// A message came over a link.
     FromNode {
         /// The link.
@@ -119,6 +132,8 @@ pub struct Directory {
     /// The nodes that have not reported their actors, and the time when the directory stops waiting for them; `None`
     /// after the recovery.
     recovery: Option<(BTreeSet<NodeId>, Time)>,
+    /// `None` once no lease of an earlier term can cover an unreported name. Outlasts the recovery.
+    inherited: Option<InheritedLeases>,
     nodes: BTreeMap<NodeId, KnownNode>,
     links: BTreeMap<LinkId, NodeId>,
     /// All and only the names of actors that were registered by their nodes, not spawned.
@@ -133,7 +148,7 @@ pub struct Directory {
     failed: VecDeque<(String, String)>,
     /// A copy of the ledger's list.
     given_up: Vec<Arc<GivenUpActor>>,
-    /// The requests that wait for the end of the recovery.
+    /// The requests that wait for the end of the recovery, or of the inherited leases.
     pending: Vec<(ReplyTo, Ask)>,
 }
 
@@ -141,8 +156,9 @@ pub struct Directory {
 #[derive(Debug, Default)]
 struct KnownNode {
     link: Option<LinkId>,
-    /// The time when the link was lost; `None` while there is one.
-    lost_at: Option<Time>,
+    /// The time when the node loses its names; `None` while it has a link.
+    kept_until: Option<Time>,
+    lease: GrantedLease,
     info: NodeInfo,
     /// All and only the names of registered actors on this node.
     registered: BTreeSet<Arc<str>>,
@@ -166,9 +182,11 @@ impl Effects {
 impl Directory {
     /// Creates the directory of a term. It waits for the reports of the `expected` nodes.
     pub fn new(term: Term, now: Time, expected: impl IntoIterator<Item = NodeId>) -> Directory {
+        let expected: BTreeSet<NodeId> = expected.into_iter().collect();
         Directory {
             term,
-            recovery: Some((expected.into_iter().collect(), Time(now.0 + RECOVERY_US))),
+            recovery: Some((expected.clone(), Time(now.0 + RECOVERY_US))),
+            inherited: Some(InheritedLeases::new(now, expected)),
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
             registered: RegisteredNames::default(),
@@ -187,13 +205,20 @@ impl Directory {
             Event::Restored(spec) => self.insert(SpawnedActor::restored(spec)),
             Event::Linked { link, node } => self.on_linked(link, node, effects),
             Event::Unlinked { link } => self.on_unlinked(now, link),
-            Event::NodeDown { node } => self.on_node_gone(now, node, effects),
+            Event::NodeDown { node } => self.on_node_down(now, node, effects),
+            Event::NodeLeft { node } => self.on_node_left(now, node, effects),
+            Event::LeaseHolders(holders) => {
+                if let Some(inherited) = &mut self.inherited {
+                    inherited.complete(holders);
+                }
+            }
             Event::FromNode { link, message } => self.on_message(now, link, message, effects),
             Event::Logged(entry) => self.on_logged(now, &entry, effects),
             Event::NotLogged { entry, problem } => self.on_not_logged(now, &entry, &problem, effects),
             Event::Tick => self.on_tick(now, effects),
         }
         self.end_recovery(now, effects);
+        self.end_inherited_leases(now, effects);
     }
 
     fn on_linked(&mut self, link: LinkId, node: NodeId, effects: &mut Effects) {
@@ -202,7 +227,11 @@ impl Directory {
             self.links.remove(&old_link);
             effects.to_close.push(old_link);
         }
-        entry.lost_at = None;
+        entry.kept_until = None;
+        // The node may have restarted with an earlier release.
+        if entry.lease.standing != Standing::ExpiredWithNames {
+            entry.lease.standing = Standing::Unleased;
+        }
         let mut unreported = entry.registered.clone();
         unreported.extend(entry.spawned.iter().map(|name| Arc::from(name.as_str())));
         entry.unreported = Some(unreported);
@@ -213,7 +242,7 @@ impl Directory {
         let Some(node) = self.links.remove(&link) else { return };
         if let Some(node) = self.nodes.get_mut(&node) {
             node.link = None;
-            node.lost_at = Some(now);
+            node.kept_until = Some(Time(now.0 + node.grace_us()));
         }
     }
 
@@ -247,7 +276,7 @@ impl Directory {
             }
             FromNode::Names { names, is_last } => {
                 let known_names = self.registered.len();
-                names.into_iter().for_each(|reported| self.on_reported_name(link, node, reported, effects));
+                names.into_iter().for_each(|reported| self.on_reported_name(now, link, node, reported, effects));
                 if !is_last && self.registered.len() > known_names {
                     self.prolong_recovery(now, node);
                 }
@@ -256,12 +285,9 @@ impl Directory {
                 }
             }
             FromNode::Ask { ask, question } => self.on_request((link, ask), node, question, effects),
-            FromNode::Released { name, actor } => {
-                let is_holder = |holder: &Holder| holder.node == node && holder.actor == actor;
-                if self.registered.get(&name).is_some_and(is_holder) {
-                    self.release(&name);
-                }
-            }
+            FromNode::Released { name, actor } => self.on_released(now, node, &name, actor, effects),
+            FromNode::AnnounceLease { is_valid } => self.on_lease_announced(now, node, is_valid),
+            FromNode::RenewLease(renewal) => self.on_renewal(now, link, renewal, effects),
             FromNode::Started { name, incarnation, outcome } => {
                 self.on_started(now, node, &name, incarnation, outcome, effects);
             }
@@ -274,6 +300,20 @@ impl Directory {
         }
     }
 
+    fn on_released(&mut self, now: Time, node: NodeId, name: &str, actor: u64, effects: &mut Effects) {
+        let is_holder = |holder: &Holder| holder.node == node && holder.actor == actor;
+        if self.registered.get(name).is_some_and(is_holder) {
+            self.release(name);
+        } else if self.draining_holder(name).is_some_and(is_holder) {
+            self.on_actor_ended(now, name, &EndCause::Stopped, effects);
+        }
+        // The actor's claim may have been withdrawn while it waited.
+        let link = self.nodes.get(&node).and_then(|node| node.link);
+        self.pending.retain(|((asking_link, _), request)| {
+            Some(*asking_link) != link || !matches!(request, Ask::Claim { actor: claimant, .. } if *claimant == actor)
+        });
+    }
+
     /// Waits for the rest of a report that has made progress. The limit on names bounds how often that happens.
     fn prolong_recovery(&mut self, now: Time, node: NodeId) {
         let is_reporting = self.nodes.get(&node).is_some_and(|node| node.unreported.is_some());
@@ -284,12 +324,16 @@ impl Directory {
     }
 
     /// Handles a node's report that its actor holds a name.
-    fn on_reported_name(&mut self, link: LinkId, node: NodeId, reported: HeldName, effects: &mut Effects) {
+    fn on_reported_name(&mut self, now: Time, link: LinkId, node: NodeId, reported: HeldName, effects: &mut Effects) {
         if let Some(unreported) = self.nodes.get_mut(&node).and_then(|node| node.unreported.as_mut()) {
             unreported.remove(reported.name.as_str());
         }
+        self.weigh_reported_name(now, node, &reported.name, effects);
         let is_holder = match reported.spawned {
-            Some((id, incarnation)) => self.adopt(node, &reported, id, incarnation, effects),
+            Some((id, incarnation)) => {
+                self.adopt(node, &reported, id, incarnation, effects)
+                    || self.resume_drain(node, &reported, (id, incarnation), effects)
+            }
             // An actor that holds its name keeps it, also if an earlier node has joined since.
             None => {
                 let holder = Holder { node, actor: reported.actor, type_name: reported.type_name };
@@ -317,6 +361,9 @@ impl Directory {
             }
         }
         effects.send(link, ToNode::Confirmed);
+        if let Some(inherited) = &mut self.inherited {
+            inherited.settle(node);
+        }
         if let Some((expected, _)) = &mut self.recovery {
             expected.remove(&node);
         }
@@ -358,7 +405,7 @@ impl Directory {
 
     fn on_request(&mut self, reply_to: ReplyTo, node: NodeId, request: Ask, effects: &mut Effects) {
         let is_known = || matches!(&request, Ask::Find(name) if self.holder(name).is_some());
-        if self.recovery.is_some() && !is_known() {
+        if self.recovery.is_some() && !is_known() || self.awaits_inherited_leases(&request) {
             if self.pending.len() < PENDING_MAX {
                 return self.pending.push((reply_to, request));
             }
@@ -377,6 +424,8 @@ impl Directory {
             }
             Ask::Spawn(spec) => self.on_spawn(reply_to, spec, effects),
             Ask::Stop(name) => self.on_stop(reply_to, &name, effects),
+            Ask::FindSpec(name) => effects.answer(reply_to, self.find_spec(&name)),
+            Ask::StopSpec { name, id } => self.on_stop_spec(reply_to, &name, id, effects),
             Ask::List => effects.answer(reply_to, Answer::Listed(self.list())),
         }
     }
@@ -399,7 +448,7 @@ impl Directory {
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
-        let is_expired = |node: &KnownNode| node.lost_at.is_some_and(|at| now.micros_since(at) >= GRACE_US);
+        let is_expired = |node: &KnownNode| node.kept_until.is_some_and(|until| until <= now);
         let expired_nodes: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| is_expired(node)).map(|(node, _)| *node).collect();
         expired_nodes.into_iter().for_each(|node| self.on_node_gone(now, node, effects));
@@ -412,15 +461,12 @@ impl Directory {
         if !expected.is_empty() && now < *until {
             return;
         }
-        // A node that is still missing may run an actor that nobody has reported. New actors wait until its grace time
-        // is over.
-        let from = if expected.is_empty() { now } else { Time(now.0 + GRACE_US - RECOVERY_US) };
         self.recovery = None;
-        for spawned in self.spawned.values_mut() {
-            if let SpawnPhase::Waiting { from: not_before } = &mut spawned.phase {
-                *not_before = from.max(*not_before);
-            }
-        }
+        self.resume_pending(now, effects);
+    }
+
+    /// Handles the requests that have waited, and starts the actors that have.
+    fn resume_pending(&mut self, now: Time, effects: &mut Effects) {
         for ((link, ask), request) in std::mem::take(&mut self.pending) {
             if let Some(&node) = self.links.get(&link) {
                 self.on_request((link, ask), node, request, effects);

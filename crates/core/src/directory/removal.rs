@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use super::leases::Standing;
 use super::spawned::{RETRY_US, SpawnPhase, SpawnedActor, WAITERS_MAX};
-use super::{ActorSpec, Answer, Directory, Effects, FAILED_MAX, ReplyTo, SPAWNED_MAX, ToNode};
+use super::{ActorSpec, Answer, Directory, Effects, FAILED_MAX, Holder, ReplyTo, SPAWNED_MAX, ToNode};
 use crate::ids::Time;
 use crate::protocol::{GivenUpActor, LedgerEntry};
 
@@ -39,11 +40,21 @@ enum RemovalStep {
     Logging,
     /// The ledger's write has failed, and is repeated at this time.
     Retrying(Time),
-    /// The holder's node has been told to stop it.
+    /// The holder's node has been told to stop it, or will be on its next link.
     Draining,
 }
 
 impl Removal {
+    /// The removal of an actor that an earlier leader has stopped.
+    pub(super) fn resumed_drain() -> Removal {
+        Removal { cause: RemovalCause::Stopped, step: RemovalStep::Draining, waiters: Vec::new() }
+    }
+
+    /// Returns whether the actor ends for good. Its node then drains it, and deletes its snapshots in memory.
+    fn is_over(&self) -> bool {
+        !matches!(self.cause, RemovalCause::Replaced(_))
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         self.step == RemovalStep::Draining
     }
@@ -71,20 +82,16 @@ impl Directory {
         Some(removal)
     }
 
-    fn last_given_up(&self, name: &str) -> Option<Arc<ActorSpec>> {
+    pub(super) fn last_given_up(&self, name: &str) -> Option<Arc<ActorSpec>> {
         self.given_up.iter().rfind(|actor| actor.spec.name == name).map(|actor| actor.spec.clone())
     }
 
     pub(super) fn on_stop(&mut self, reply_to: ReplyTo, name: &str, effects: &mut Effects) {
         if !self.spawned.contains_key(name) {
-            if self.registered.contains(name) {
-                let problem = format!("{name} was registered by its node, not spawned: only that node can release it");
-                return effects.answer(reply_to, Answer::Problem(problem));
+            match self.spec_to_stop(name) {
+                Ok(spec) => self.insert(SpawnedActor::restored(spec)),
+                Err(problem) => return effects.answer(reply_to, Answer::Problem(problem)),
             }
-            let Some(spec) = self.last_given_up(name) else {
-                return effects.answer(reply_to, Answer::Problem(format!("no actor of the name {name} is spawned")));
-            };
-            self.insert(SpawnedActor::restored(spec));
         }
         self.forget(name, "it was stopped", effects);
         self.failed.retain(|(failed, _)| failed != name);
@@ -154,29 +161,31 @@ impl Directory {
             return removal.log(name, effects);
         }
         removal.step = RemovalStep::Draining;
-        // A node deletes the copies of snapshots in memory if an actor is over.
-        let is_over = !matches!(removal.cause, RemovalCause::Replaced(_));
-        if let Some((holder, _)) = holder
-            && let Some(node) = self.nodes.get(&holder.node)
-            && let Some(link) = node.link
-        {
-            effects.send(link, ToNode::Stop { name: name.to_owned(), actor: holder.actor, is_over });
-            // The node drains an actor that is stopped for good, and reports its end.
-            if is_over {
-                return;
-            }
+        let host = holder.as_ref().and_then(|(holder, _)| self.nodes.get(&holder.node));
+        // A node of protocol 15 reports the end only of an actor that it drains.
+        let is_end_reported = host.is_some_and(|host| removal.is_over() || host.lease.standing != Standing::Unleased);
+        self.repeat_stop(name, effects);
+        if !is_end_reported {
+            self.finish_removal(name, effects);
         }
-        self.finish_removal(name, effects);
     }
 
-    /// Repeats the order to stop an actor that should be draining, since its node has reported it as running.
+    /// The holder of a name that has left the ledger, until its node reports its end.
+    pub(super) fn draining_holder(&self, name: &str) -> Option<&Holder> {
+        match &self.spawned.get(name)?.phase {
+            SpawnPhase::Forgetting { holder: Some((holder, _)), removal } if removal.is_draining() => Some(holder),
+            _ => None,
+        }
+    }
+
+    /// Orders the node of an actor that has left the ledger to stop it. A node may get this order more than once.
     pub(super) fn repeat_stop(&self, name: &str, effects: &mut Effects) {
         if let Some(SpawnPhase::Forgetting { holder: Some((holder, _)), removal }) =
             self.spawned.get(name).map(|spawned| &spawned.phase)
             && removal.is_draining()
             && let Some(link) = self.nodes.get(&holder.node).and_then(|node| node.link)
         {
-            effects.send(link, ToNode::Stop { name: name.to_owned(), actor: holder.actor, is_over: true });
+            effects.send(link, ToNode::Stop { name: name.to_owned(), actor: holder.actor, is_over: removal.is_over() });
         }
     }
 

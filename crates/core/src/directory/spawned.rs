@@ -113,7 +113,7 @@ impl EndCause {
 }
 
 impl SpawnedActor {
-    fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
+    pub(super) fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
         let (waiters, failures) = Default::default();
         SpawnedActor {
             spec,
@@ -521,7 +521,7 @@ impl Directory {
 
     /// Starts an actor on a node, or schedules a retry if no node can host it.
     fn start_actor(&mut self, now: Time, name: &str, effects: &mut Effects) {
-        let Some(spawned) = self.spawned.get(name) else { return };
+        let Some(spawned) = self.spawned.get(name).filter(|_| self.may_start(name)) else { return };
         let preference = match spawned.last_node {
             // Another node may run a build that can decode the state, or reach what the actor needs.
             Some(node) if spawned.lacks_state() || spawned.is_moving && spawned.has_failed_to_start => {

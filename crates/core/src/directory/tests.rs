@@ -79,7 +79,7 @@ impl Env {
                 if let Some(node) = self.nodes.values_mut().find(|node| node.link == Some(link)) {
                     match message {
                         ToNode::Answer { ask, answer } => drop(self.answers.insert(ask, answer)),
-                        ToNode::Confirmed => {}
+                        ToNode::Confirmed | ToNode::LeaseGranted(_) => {}
                         ToNode::Start { spec, incarnation } => node.starting.push((spec, incarnation)),
                         ToNode::Stop { name, actor, is_over } => {
                             let stopped = node

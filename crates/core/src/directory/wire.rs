@@ -116,6 +116,15 @@ pub struct Holder {
     pub type_name: String,
 }
 
+/// A node's request to extend its lease. The directory only returns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The number of the request, counted from 1.
+    pub number: u64,
+    /// The time of the request by the node's own clock, in microseconds.
+    pub sent_at_us: u64,
+}
+
 /// The way in which an actor ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
@@ -144,7 +153,7 @@ pub enum FromNode {
         /// The request.
         question: Ask,
     },
-    /// Reports that a registered actor no longer holds its name.
+    /// Reports that a registered actor, or one that had to stop at once, no longer holds its name.
     Released {
         /// The name.
         name: String,
@@ -169,9 +178,16 @@ pub enum FromNode {
         /// The way in which it ended.
         end: End,
     },
+    /// Announces that the node's actors use their names only under a lease. Precedes the report. Since protocol 16.
+    AnnounceLease {
+        /// False if the lease has expired, so that the node may have lost names.
+        is_valid: bool,
+    },
+    /// Asks to extend the node's lease. Since protocol 16.
+    RenewLease(Renewal),
 }
 
-/// A request to the directory. All requests are idempotent.
+/// A request to the directory. All requests but [`Ask::Stop`] are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     /// Asks for the holder of a name.
@@ -191,6 +207,15 @@ pub enum Ask {
     Stop(String),
     /// Asks for all actors with a name.
     List,
+    /// Asks for the spec id of the actor that [`Ask::Stop`] would stop. Since protocol 16.
+    FindSpec(String),
+    /// Stops one spawned actor permanently. It succeeds if that actor is gone already. Since protocol 16.
+    StopSpec {
+        /// The name.
+        name: String,
+        /// The id in the actor's [`ActorSpec`].
+        id: u64,
+    },
 }
 
 /// The answer to an [`Ask`].
@@ -208,6 +233,8 @@ pub enum Answer {
     Problem(String),
     /// The actors with a name, ordered by name, at most [`LISTED_MAX`]. Spawned actors are the last to be left out.
     Listed(Vec<ActorStatus>),
+    /// The id in an actor's [`ActorSpec`]. Since protocol 16.
+    Spec(u64),
 }
 
 /// The maximum number of actors in one answer.
@@ -276,4 +303,6 @@ pub enum ToNode {
         /// True if the actor is not restarted on another node either.
         is_over: bool,
     },
+    /// Grants a renewal. The node has been told before of each name that it has lost. Since protocol 16.
+    LeaseGranted(Renewal),
 }

@@ -238,6 +238,8 @@ impl Actors {
     }
 
     /// Releases a name that an actor of this node holds. Returns whether the name was registered.
+    ///
+    /// The actor starts no further handler for messages to that name, and their senders are told.
     pub fn unregister(&self, name: &str) -> bool {
         let Some(hosted) = self.shared.table.holder(name) else { return false };
         hosted.status.set_end_reason(EndReason::Unregistered);

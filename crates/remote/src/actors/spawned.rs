@@ -15,6 +15,8 @@ use crate::actors::Actors;
 use crate::error::RegisterError;
 use crate::hosting::snapshots::Snapshot;
 use crate::hosting::table::NameTaken;
+use crate::mailbox::lease::NodeLease;
+use crate::mailbox::pausing::ActorLease;
 use crate::protocol::wire::{ActorId, ToHost, Version};
 
 /// The number of other nodes that store a snapshot.
@@ -43,7 +45,29 @@ impl Actors {
         }
     }
 
-    /// Stops hosting the actor. Senders then learn that it has stopped.
+    /// Lets a spawned actor handle messages from the next renewal on. Call this after its start was reported.
+    #[doc(hidden)]
+    pub fn confirm_start(&self, actor: ActorId) {
+        if let Some(hosted) = self.hosted(actor)
+            && let Some(lease) = &hosted.status.lease
+        {
+            lease.confirm_by_next_renewal();
+        }
+    }
+
+    /// The lease that covers all names of this node.
+    #[doc(hidden)]
+    pub fn lease(&self) -> &NodeLease {
+        &self.table().lease
+    }
+
+    /// The lease of one actor's name.
+    #[doc(hidden)]
+    pub fn lease_of(&self, actor: ActorId) -> ActorLease {
+        ActorLease { status: self.hosted(actor).map(|hosted| hosted.status.clone()) }
+    }
+
+    /// Stops hosting the actor, which drops its backlog. Senders then learn that it has stopped.
     pub fn let_go(&self, actor: ActorId) {
         self.table().remove(actor);
     }
@@ -53,16 +77,22 @@ impl Actors {
         self.table().holders().map(|hosted| hosted.held_name()).collect()
     }
 
-    /// Up to `count` of those names, from the one behind `name` on.
+    /// Up to `count` of those names for the directory, from the one behind `name` on. Pending claims are left out.
     #[doc(hidden)]
     pub fn held_names_after(&self, name: &str, count: usize) -> Vec<HeldName> {
-        self.table().holders_after(name, count).iter().map(|hosted| hosted.held_name()).collect()
+        self.table().next_batch_to_report(name, count).iter().map(|hosted| hosted.held_name()).collect()
     }
 
     /// Suspends or resumes all named actors. They are suspended while they may have lost their names, and receive no
     /// messages meanwhile.
     pub fn suspend(&self, is_suspended: bool) {
         self.table().suspend(is_suspended);
+    }
+
+    /// Returns whether the named actors are [suspended](Actors::suspend).
+    #[doc(hidden)]
+    pub fn is_suspended(&self) -> bool {
+        self.table().is_suspended()
     }
 
     /// The other nodes that store the snapshots of an actor of this node.

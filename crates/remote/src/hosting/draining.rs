@@ -89,7 +89,7 @@ impl HostedActor {
         self.drain.is_closed.store(true, Ordering::Release);
         // Local senders were admitted until now.
         wait_until(deadlines.leaving_at_least(deadlines.stragglers_timeout).handlers, || self.is_drained()).await;
-        self.status.is_cut.store(true, Ordering::Release);
+        self.status.cut();
         if !self.is_drained() {
             let (actor, messages) = (&*self.status.name, self.unsettled());
             tracing::warn!(actor, messages, "an actor has not finished in time: queued and running handlers are cut");

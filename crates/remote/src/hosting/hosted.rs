@@ -20,6 +20,7 @@ use crate::hosting::totals::Reported;
 use crate::mailbox::delivery::Control;
 use crate::mailbox::dispatch::{AnyAddr, DispatchTable, Handling};
 use crate::mailbox::end_observer::{EndObserver, Observations};
+use crate::mailbox::lease::NameLease;
 use crate::mailbox::metrics::ActorMetrics;
 use crate::mailbox::status::HostedStatus;
 use crate::protocol::wire::{ActorId, ActorInfo, ClaimState};
@@ -43,7 +44,7 @@ pub(crate) struct HostedActor {
     pub(crate) is_group_member: bool,
     /// The id of the spec and the incarnation, if the cluster has spawned the actor.
     spawned: Option<(u64, Incarnation)>,
-    /// True if the actor receives no messages, because it may have lost its name.
+    /// True if the actor receives no messages, because a leader that grants no leases may have given its name away.
     pub(crate) is_suspended: AtomicBool,
     /// Lookups find the actor only once it has won its name.
     pub(crate) claim: Mutex<ClaimState>,
@@ -52,11 +53,12 @@ pub(crate) struct HostedActor {
 }
 
 impl HostedActor {
+    /// Without a lease, the actor is a member of the group `name`.
     pub(crate) fn new<A: Actor<Context = Context<A>>>(
         node: NodeId,
         addr: Addr<A>,
         name: &str,
-        is_group_member: bool,
+        lease: Option<NameLease>,
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<HostedActor, RegisterError> {
         let dispatch = DispatchTable::of(TypeId::of::<A>());
@@ -64,8 +66,8 @@ impl HostedActor {
         if !addr.connected() {
             return Err(RegisterError::Stopped);
         }
-        let is_spawned = spawned.is_some();
-        let status = Arc::new(HostedStatus::new(node, name, is_spawned));
+        let (is_spawned, is_group_member) = (spawned.is_some(), lease.is_none());
+        let status = Arc::new(HostedStatus::new(node, name, is_spawned, lease));
         Ok(HostedActor {
             id: status.id,
             type_name: type_name::<A>(),
@@ -115,6 +117,16 @@ impl HostedActor {
 
     pub(crate) fn claim(&self) -> ClaimState {
         *self.claim.lock()
+    }
+
+    /// Makes an actor that is no longer hosted drop its backlog, since its name may get another holder.
+    pub(crate) fn revoke_name(&self) {
+        if let Some(lease) = &self.status.lease {
+            lease.revoke();
+            if self.is_connected() {
+                self.status.cut();
+            }
+        }
     }
 
     /// Returns whether the actor has ended, and has noted a panic if there was one.

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use actix::{Actor, Addr, Context};
 use parking_lot::{Mutex, MutexGuard};
@@ -19,6 +19,7 @@ use crate::error::RegisterError;
 use crate::hosting::hosted::HostedActor;
 use crate::hosting::totals::{ActorSeries, Totals};
 use crate::mailbox::end_observer::{EndWatch, Observations};
+use crate::mailbox::lease::{NameLease, NodeLease};
 use crate::mailbox::metrics::ActorMetrics;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::{ActorId, ClaimState, NAME_BYTES_MAX};
@@ -36,6 +37,9 @@ pub(crate) struct ActorTable {
     pub(crate) observations: Arc<Observations>,
     /// The actors that the drain of a leaving node has last seen busy.
     pub(crate) busy_in_drain: Mutex<Vec<ActorId>>,
+    pub(crate) lease: Arc<NodeLease>,
+    /// The number of batches of names that have been read for the directory.
+    pub(crate) reported_batches: AtomicU64,
     is_suspended: AtomicBool,
     totals: Mutex<Totals>,
     inner: Mutex<ActorTableState>,
@@ -72,7 +76,8 @@ impl ActorTable {
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<Result<Arc<HostedActor>, NameTaken>, RegisterError> {
         check_name(name)?;
-        Ok(self.insert(HostedActor::new(self.node, addr, name, false, spawned)?))
+        let lease = NameLease::new(self.lease.clone());
+        Ok(self.insert(HostedActor::new(self.node, addr, name, Some(lease), spawned)?))
     }
 
     /// Hosts an actor as a member of a group.
@@ -82,7 +87,7 @@ impl ActorTable {
         addr: Addr<A>,
     ) -> Result<Arc<HostedActor>, RegisterError> {
         check_name(group)?;
-        let inserted = self.insert(HostedActor::new(self.node, addr, group, true, None)?);
+        let inserted = self.insert(HostedActor::new(self.node, addr, group, None, None)?);
         Ok(inserted.unwrap_or_else(|NameTaken| unreachable!("a member of a group holds no name")))
     }
 
@@ -127,11 +132,17 @@ impl ActorTable {
         self.observations.actors_of(task).into_iter().filter_map(|id| self.get(id)).collect()
     }
 
-    /// The next [holders](ActorTable::holder), in the order of their names.
-    pub(crate) fn holders_after(&self, name: &str, count: usize) -> Vec<Arc<HostedActor>> {
+    /// The next actors that have won their names. A claim that is pending must not outrank a holder that reports later.
+    pub(crate) fn next_batch_to_report(&self, name: &str, count: usize) -> Vec<Arc<HostedActor>> {
+        self.reported_batches.fetch_add(1, Ordering::AcqRel);
+        self.holders_after(name, count, |hosted| hosted.claim() == ClaimState::Won)
+    }
+
+    /// The next [holders](ActorTable::holder) that are selected, in the order of their names.
+    fn holders_after(&self, name: &str, count: usize, is_selected: fn(&HostedActor) -> bool) -> Vec<Arc<HostedActor>> {
         let inner = self.lock();
-        let later = inner.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
-        let batch = later.take(count).map(|(_, hosted)| hosted.clone()).collect();
+        let later = inner.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, hosted)| hosted);
+        let batch = later.filter(|hosted| is_selected(hosted)).take(count).cloned().collect();
         MutexGuard::unlock_fair(inner);
         batch
     }
@@ -140,7 +151,7 @@ impl ActorTable {
     pub(crate) fn holders(&self) -> impl Iterator<Item = Arc<HostedActor>> {
         let mut last_name = Arc::<str>::from("");
         let next_batch = move || {
-            let batch = self.holders_after(&last_name, BATCH_LEN);
+            let batch = self.holders_after(&last_name, BATCH_LEN, |_| true);
             last_name = batch.last()?.status.name.clone();
             Some(batch)
         };
@@ -159,6 +170,10 @@ impl ActorTable {
         if is_suspended || was_suspended {
             self.holders().for_each(|hosted| hosted.is_suspended.store(is_suspended, Ordering::Release));
         }
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Ordering::Acquire)
     }
 
     pub(crate) fn group(&self, group: &str) -> Vec<Arc<HostedActor>> {
@@ -226,6 +241,7 @@ impl ActorTable {
         }
         inner.end_reasons.push_back((id, reason.clone()));
         hosted.is_removed.store(true, Ordering::Release);
+        hosted.revoke_name();
         let watchers = inner.watched.remove(&id);
         drop(inner);
         self.totals.lock().add(&hosted);

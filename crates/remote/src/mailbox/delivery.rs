@@ -125,9 +125,32 @@ impl<M: RemoteMessage> Delivered<M> {
         Delivered(Some(Delivery::Control(control)))
     }
 
+    /// The status of the actor, unless this is an item of the node itself.
+    fn status(&self) -> Option<&HostedStatus> {
+        let Some(Delivery::Message(queued)) = &self.0 else { return None };
+        queued.channel.receipt()?.status()
+    }
+
+    /// Pauses the actor until its lease is valid, or it is cut. Later messages stay in the mailbox.
+    #[cold]
+    fn hand_over_after_pause<A: Accepts<M>>(self, context: &mut Context<A>) {
+        let pause = wrap_future::<_, A>(async move {
+            if let Some(status) = self.status() {
+                status.wait_until(HostedStatus::may_take_message).await;
+            }
+            self
+        });
+        context.wait(actix::ActorFutureExt::map(pause, |envelope: Self, actor: &mut A, context: &mut Context<A>| {
+            envelope.hand_to(actor, context);
+        }));
+    }
+
     /// Makes the actor handle the message. Only the generated [`Handler`] calls this.
     #[doc(hidden)]
     pub fn hand_to<A: Accepts<M>>(mut self, actor: &mut A, context: &mut Context<A>) {
+        if self.status().is_some_and(|status| !status.may_take_message()) {
+            return self.hand_over_after_pause(context);
+        }
         let Some(delivery) = self.0.take() else { return };
         match delivery {
             Delivery::Message(queued) => {

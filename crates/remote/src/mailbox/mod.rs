@@ -2,13 +2,16 @@
 //!
 //! - `dispatch` decodes a message, and puts its envelope into the mailbox.
 //! - `delivery` runs the handler.
+//! - `lease` says whether the actor may use its name, and `pausing` holds it back while it may not.
 //! - `receipt` returns the answer and the credit, or reports a loss.
 //! - `end_observer` reports the end of the actor itself.
 
 pub(crate) mod delivery;
 pub(crate) mod dispatch;
 pub(crate) mod end_observer;
+pub(crate) mod lease;
 pub(crate) mod metrics;
+pub(crate) mod pausing;
 pub(crate) mod receipt;
 pub(crate) mod spans;
 pub(crate) mod status;

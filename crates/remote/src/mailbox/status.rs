@@ -7,6 +7,7 @@ use futures::task::AtomicWaker;
 use starling_core::ids::NodeId;
 
 use crate::deadlock::caller::ActorTask;
+use crate::mailbox::lease::NameLease;
 use crate::mailbox::metrics::HandlerStats;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::ActorId;
@@ -22,7 +23,9 @@ pub(crate) struct HostedStatus {
     pub(crate) is_spawned: bool,
     /// True if `lookup_or_start` has created the actor. Nobody else has its actix address, so it stops with its hosting.
     pub(crate) is_on_demand: AtomicBool,
-    /// True once the time of a drain is over. No further handler starts.
+    /// `None` for a member of a group, which holds no name.
+    pub(crate) lease: Option<NameLease>,
+    /// True once the time of a drain is over, or the actor has lost its name. No further handler starts.
     pub(crate) is_cut: AtomicBool,
     pub(crate) stats: HandlerStats,
     /// True until the actor's observer is dropped.
@@ -37,9 +40,17 @@ pub(crate) struct HostedStatus {
 }
 
 impl HostedStatus {
-    pub(crate) fn new(node: NodeId, name: &str, is_spawned: bool) -> HostedStatus {
+    pub(crate) fn new(node: NodeId, name: &str, is_spawned: bool, lease: Option<NameLease>) -> HostedStatus {
         let is_observed = AtomicBool::new(true);
-        HostedStatus { node, id: rand::random(), name: name.into(), is_spawned, is_observed, ..HostedStatus::default() }
+        HostedStatus {
+            node,
+            id: rand::random(),
+            name: name.into(),
+            is_spawned,
+            lease,
+            is_observed,
+            ..HostedStatus::default()
+        }
     }
 
     /// Notes why the actor ends. Returns the first reason that was noted, which is the one that counts.

@@ -4,6 +4,7 @@
 //! own is visible. So of two claimants at least one sees the other. The one with the greater node id then yields until
 //! the other's claim has ended.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context};
@@ -112,15 +113,27 @@ impl Actors {
     #[inline(never)]
     fn claim<'a>(&'a self, hosted: &'a HostedActor, deadline: Instant) -> BoxFuture<'a, Result<(), RegisterError>> {
         Box::pin(async move {
-            if self.directory().is_some() {
-                self.claim_at_directory(hosted).await?;
-            } else {
-                self.claim_at_nodes(hosted, deadline).await?;
+            let reported_batches = || self.table().reported_batches.load(Ordering::Acquire);
+            loop {
+                let batches_before = reported_batches();
+                if self.directory().is_some() {
+                    self.claim_at_directory(hosted).await?;
+                } else {
+                    self.claim_at_nodes(hosted, deadline).await?;
+                }
+                if hosted.is_removed() && *hosted.status.set_end_reason(EndReason::Stopped) == EndReason::NameLost {
+                    return Err(not_known(&hosted.status.name, "its holder has changed meanwhile".to_owned()));
+                }
+                // A report leaves a pending claim out, so the claim is repeated if there has been one meanwhile.
+                let mut claim = hosted.claim.lock();
+                if reported_batches() == batches_before {
+                    *claim = ClaimState::Won;
+                    break;
+                }
             }
-            if hosted.is_removed() && *hosted.status.set_end_reason(EndReason::Stopped) == EndReason::NameLost {
-                return Err(not_known(&hosted.status.name, "its holder has changed meanwhile".to_owned()));
+            if let Some(lease) = &hosted.status.lease {
+                lease.confirm();
             }
-            *hosted.claim.lock() = ClaimState::Won;
             Ok(())
         })
     }

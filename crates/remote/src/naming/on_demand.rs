@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::actors::Actors;
 use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
+use crate::mailbox::pausing::ActorLease;
 
 /// actix's default.
 pub const MAILBOX_CAPACITY: usize = 16;
@@ -36,14 +37,14 @@ pub enum StartError {
 }
 
 impl Actors {
-    /// The implementation of `NodeHandle::lookup_or_start`. `start` gets the mailbox, and `may_start` is false on a node
-    /// that is leaving.
+    /// The implementation of `NodeHandle::lookup_or_start`. `start` gets the mailbox and the lease, and `may_start` is
+    /// false on a node that is leaving.
     #[doc(hidden)]
     pub async fn lookup_or_start<A: Actor<Context = Context<A>>>(
         &self,
         name: String,
         may_start: impl Fn() -> bool,
-        start: impl FnOnce(AddressReceiver<A>) -> io::Result<()>,
+        start: impl FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()>,
     ) -> Result<RemoteAddr<A>, StartError> {
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
         let mut has_lost = false;
@@ -66,7 +67,8 @@ impl Actors {
                     // The name may be lost already.
                     let Some(hosted) = self.hosted(addr.location().1) else { continue };
                     hosted.status.is_on_demand.store(true, Ordering::Release);
-                    return start(mailbox).map(|()| addr.on_demand()).map_err(StartError::Thread);
+                    let lease = ActorLease { status: Some(hosted.status.clone()) };
+                    return start(mailbox, lease).map(|()| addr.on_demand()).map_err(StartError::Thread);
                 }
                 Err(RegisterError::NameTaken { .. }) if Instant::now() < deadline => {}
                 Err(error) => return Err(error.into()),
