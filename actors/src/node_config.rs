@@ -80,7 +80,8 @@ pub struct NodeConfig {
     /// The file in which a scheduler records its events; `None` for no recording.
     pub record: Option<RecordConfig>,
     /// The directory in which a node that may hold the scheduler keeps its identity, the quorum's log and the snapshots
-    /// of spawned actors. With `None` they stay in memory, and the node has a new identity at each start.
+    /// of spawned actors. With `None` they stay in memory, and the node has a new identity at each start. A cluster of such
+    /// nodes refuses actors with snapshots, unless it is [in-memory](MeshOptions::in_memory).
     pub data_dir: Option<DataDir>,
     /// The largest number of nodes that vote for the leader: 1, 3 or 5.
     pub voters: usize,
@@ -107,6 +108,7 @@ pub struct MeshOptions {
     pub(crate) bootstraps_together: bool,
     pub(crate) drain_timeout: Option<Duration>,
     pub(crate) is_insecure: bool,
+    pub(crate) is_in_memory: bool,
     pub(crate) resources: starling_context::Resources,
     #[cfg(feature = "entities")]
     pub(crate) hosts_no_entities: bool,
@@ -161,6 +163,14 @@ impl MeshOptions {
     #[must_use]
     pub fn network_switch(mut self, switch: NetworkSwitch) -> MeshOptions {
         self.switch = Some(switch);
+        self
+    }
+
+    /// Lets the cluster spawn actors with snapshots although its voters have no data directories. The state of those
+    /// actors is lost when the voters stop. Set this on every node that may lead.
+    #[must_use]
+    pub fn in_memory(mut self) -> MeshOptions {
+        self.is_in_memory = true;
         self
     }
 

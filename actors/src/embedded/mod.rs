@@ -13,7 +13,7 @@ use starling_runtime::secret::ClusterSecret;
 
 use self::processes::WorkerProcesses;
 use crate::node::Node;
-use crate::node_config::{NodeConfig, NodeRole};
+use crate::node_config::{MeshOptions, NodeConfig, NodeRole};
 
 /// The address on which the nodes of an embedded cluster listen, with a port that the system chooses.
 const LOOPBACK: &str = "/ip4/127.0.0.1/tcp/0";
@@ -64,14 +64,14 @@ async fn start(
 ) -> Result<Cluster, ClusterError> {
     let secret = Some(secret);
     let loopback = parse_addr(LOOPBACK)?;
-    let scheduler = Node::start(NodeConfig {
+    let config = NodeConfig {
         name: "scheduler".into(),
         listen: vec![loopback.clone()],
         secret: secret.clone(),
         tasks_max: options.tasks_max,
         ..NodeConfig::new(NodeRole::Scheduler)
-    })
-    .await?;
+    };
+    let scheduler = Node::start_with(config, MeshOptions::default().in_memory()).await?;
     let join = scheduler.listen_addrs();
     let mut nodes = vec![scheduler];
     for number in 0..options.workers {

@@ -138,14 +138,6 @@ impl DirectoryActor {
         let Some(leader_state) = self.leader_state.as_mut().filter(|state| state.term.id == term) else { return };
         let ledger = leader_state.term.quorum.ledger();
         leader_state.machine.set_given_up(ledger.given_up());
-        if let LedgerEntry::Actor(spec) = &entry
-            && ledger.given_up().iter().any(|actor| actor.spec.name == spec.name && actor.floor.is_some())
-        {
-            tracing::warn!(
-                actor = spec.name,
-                "an actor starts without the state of one of its name that was given up: `restore_actor` brings that back"
-            );
-        }
         self.event(match outcome {
             Ok(()) => Event::Logged(entry),
             Err(problem) => Event::NotLogged { entry, problem },
@@ -328,15 +320,14 @@ async fn propose_entries(
 ) {
     while let Some(proposals) = proposals.recv().await {
         for Proposal { entry, ledger_entry } in proposals {
-            let mut outcome = term.commit(&mesh, &ledger_entry).await;
-            // Older voters cannot keep an actor that is given up. Only one with a snapshot waits for their upgrade.
-            if let LedgerEntry::GiveUpActor { name, .. } = &ledger_entry
-                && outcome.as_ref().is_err_and(|error| !error.was_proposed)
-                && term.quorum.ledger().snapshot_floor(name).is_none()
-            {
-                outcome = term.commit(&mesh, &entry.clone()).await;
-            }
-            let outcome = outcome.map_err(|error| error.problem);
+            let outcome = match &ledger_entry {
+                LedgerEntry::GiveUpActor { name, .. } if !term.quorum.ledger().has_room_to_give_up(name) => {
+                    let problem = "too many permanently failed actors have snapshots: restore or stop some of them";
+                    tracing::warn!(actor = name, "an actor cannot be restored yet, since {problem}");
+                    Err(problem.to_owned())
+                }
+                _ => term.commit(&mesh, &ledger_entry).await.map_err(|error| error.problem),
+            };
             inbox.push(DirectoryInput::Logged { term: term.id, entry, outcome });
         }
     }

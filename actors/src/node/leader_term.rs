@@ -5,7 +5,7 @@
 //! to reconnect. The coordinator closes all links until the committed state is known.
 
 use starling_core::ids::Term;
-use starling_core::protocol::LedgerEntry;
+use starling_core::protocol::{LedgerEntry, V15};
 use starling_link::question::check_every_node_speaks;
 use starling_quorum::Quorum;
 use starling_runtime::mesh::Mesh;
@@ -31,7 +31,8 @@ impl LeaderTerm {
     /// proposed only if every node supports that protocol.
     pub(crate) async fn commit(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), CommitError> {
         let compatible = entry.readable_in(&self.quorum.ledger());
-        if compatible.is_none() {
+        // No older node is admitted, so a voter that is down need not be asked about protocol 15.
+        if compatible.is_none() && entry.protocol() > V15 {
             let voters = self.quorum.view().borrow().voters.to_vec();
             let checked = check_every_node_speaks(mesh, voters, entry.protocol()).await;
             checked.map_err(|error| CommitError { problem: error.to_string(), was_proposed: false })?;

@@ -474,7 +474,7 @@ impl Startup {
         let client = Arc::new(SnapshotClient::new(&self.mesh, &self.actors, &self.leaders));
         let data_dir = self.claimed.as_ref().map(|claimed| claimed.path.as_path());
         let voter = self.quorum_member.clone().zip(self.inboxes.as_ref().map(|inboxes| inboxes.directory.clone()));
-        let server = Arc::new(SnapshotServer::open(client.clone(), data_dir, voter)?);
+        let server = Arc::new(SnapshotServer::open(client.clone(), data_dir, voter, self.options.is_in_memory)?);
         Ok((client, server))
     }
 

@@ -86,6 +86,8 @@ impl TestNode {
         }
         self.switch.heal();
         setup.options.switch = Some(self.switch.clone());
+        // A test may take the data directories away.
+        setup.options.is_in_memory = true;
         let runtime = NodeRuntime::new(self.index)?;
         let started = runtime.run(start_at_last_addrs(setup, self.last_addrs.clone())).await;
         let node = started.map_err(|error| TestClusterError::Start { index: self.index, source: Box::new(error) })?;

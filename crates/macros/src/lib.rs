@@ -95,7 +95,7 @@ pub fn remote_message(input: TokenStream) -> TokenStream {
 }
 
 /// Lets the cluster spawn actors of a type. Put the attribute on the type's `impl RemoteActor`. If the type
-/// implements `Snapshot` as well, write `#[starling::actor(snapshot)]`; other nodes then store its state.
+/// implements `Snapshot` as well, write `#[starling::actor(snapshot)]`; the voters then store its state.
 /// `threads = Shared` runs its actors on the node's shared threads, and `threads = Own` gives each a thread on which it
 /// may block: see `Threads`. Without either, each has a thread and a tokio runtime of its own.
 /// `crate = path` sets the path at which the generated code finds Starling. The default is `::starling`.

@@ -99,8 +99,8 @@ pub enum RemoteError {
         problem: Option<String>,
     },
     /// The cluster no longer restarts the spawned actor of this name. `restore_actor` starts it from its last
-    /// snapshot, and spawning it again creates a new actor.
-    #[error("the actor {name} was given up: {problem}; `restore_actor` starts it again")]
+    /// snapshot. `stop_actor` deletes that snapshot, so that a new actor can be spawned.
+    #[error("the actor {name} was given up: {problem}; `restore_actor` starts it again, and `stop_actor` discards it")]
     GivenUp {
         /// The name.
         name: String,
@@ -142,6 +142,15 @@ pub enum RemoteError {
     /// This node has shut down, or was dropped. Nothing was sent.
     #[error("this node has left the mesh")]
     Closed,
+    /// The spawned actor has handled the message, but its state is too large or cannot be encoded. The actor restarts
+    /// from its last snapshot, which lacks the change. Other effects of the handler remain.
+    #[error("the actor {actor} restarts from its last snapshot, because its state cannot be stored: {problem}")]
+    NotStored {
+        /// The actor.
+        actor: String,
+        /// The reason.
+        problem: String,
+    },
 }
 
 impl RemoteError {
@@ -155,6 +164,7 @@ impl RemoteError {
             RemoteError::Stopped { .. }
             | RemoteError::NodeLost { .. }
             | RemoteError::Deadline { .. }
+            | RemoteError::NotStored { .. }
             | RemoteError::Undelivered { .. }
             | RemoteError::TooLarge { .. }
             | RemoteError::Encode { .. }

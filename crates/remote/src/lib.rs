@@ -69,6 +69,8 @@ pub use mailbox::metrics::{ActorMetrics, HandlingTimes};
 #[doc(hidden)]
 pub use mailbox::pausing::ActorLease;
 #[doc(hidden)]
+pub use mailbox::snapshot_gate::{SnapshotGate, TakeSnapshot};
+#[doc(hidden)]
 pub use mailbox::turns::share_thread;
 #[doc(hidden)]
 pub use naming::on_demand::MAILBOX_CAPACITY;

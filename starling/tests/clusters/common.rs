@@ -34,7 +34,7 @@ pub(crate) async fn node(role: NodeRole, name: &str, join: &[Multiaddr]) -> Node
         nthreads: 2,
         ..NodeConfig::new(role)
     };
-    with_timeout(Node::start_with(config, MeshOptions::default().insecure())).await.unwrap()
+    with_timeout(Node::start_with(config, MeshOptions::default().insecure().in_memory())).await.unwrap()
 }
 
 pub(crate) async fn connect(node: &Node) -> Cluster {

@@ -11,13 +11,15 @@ use starling_link::Leaders;
 use starling_remote::Actors;
 use starling_runtime::mesh::Mesh;
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::links::{RequestError, SnapshotLinks};
 use super::wire::{SnapshotRequest, SnapshotResponse};
 
 /// The interval at which a host of actors with snapshots asks for the voters.
 const VOTERS_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two such requests.
+const VOTERS_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 pub(crate) struct SnapshotClient {
     pub(super) mesh: Mesh,
@@ -25,7 +27,8 @@ pub(crate) struct SnapshotClient {
     pub(super) links: SnapshotLinks,
     pub(super) leaders: Leaders,
     /// The voters that a leader has last reported.
-    voters: Mutex<Vec<NodeId>>,
+    voters: watch::Sender<Vec<NodeId>>,
+    voters_outdated: Notify,
     /// The number of the last flush.
     flush_requests: watch::Sender<u64>,
     /// For each actor, the number of the last flush that it has completed. Closed when the actor has ended.
@@ -41,7 +44,8 @@ impl SnapshotClient {
             actors: actors.clone(),
             links: SnapshotLinks::new(mesh.clone()),
             leaders: leaders.clone(),
-            voters: Mutex::default(),
+            voters: watch::Sender::default(),
+            voters_outdated: Notify::new(),
             flush_requests: watch::Sender::new(0),
             flushes: Mutex::default(),
             actor_added: Notify::new(),
@@ -55,7 +59,9 @@ impl SnapshotClient {
             if self.running_actors().is_empty() {
                 self.actor_added.notified().await;
             }
-            sleep(VOTERS_INTERVAL).await;
+            sleep(VOTERS_INTERVAL_MIN).await;
+            // A timeout is the usual reason to ask.
+            let _ = timeout(VOTERS_INTERVAL, self.voters_outdated.notified()).await;
             // Without a leader the voters do not change.
             if let Ok(SnapshotResponse::Voters(voters)) = self.ask_leader(SnapshotRequest::Voters).await {
                 self.set_voters(voters);
@@ -63,13 +69,21 @@ impl SnapshotClient {
         }
     }
 
-    pub(super) fn voters(&self) -> Vec<NodeId> {
-        self.voters.lock().clone()
+    /// The voters, in ascending order.
+    pub(super) fn watch_voters(&self) -> watch::Receiver<Vec<NodeId>> {
+        self.voters.subscribe()
+    }
+
+    /// Asks the leader for the voters soon, since a keeper knows other ones.
+    pub(super) fn refresh_voters(&self) {
+        self.voters_outdated.notify_one();
     }
 
     pub(super) fn set_voters(&self, mut voters: Vec<NodeId>) {
         voters.sort_unstable();
-        *self.voters.lock() = voters;
+        if *self.voters.borrow() != voters {
+            self.voters.send_replace(voters);
+        }
     }
 
     pub(super) async fn ask_leader(&self, request: SnapshotRequest) -> Result<SnapshotResponse, RequestError> {
@@ -105,7 +119,7 @@ impl SnapshotClient {
         self.is_leaving.load(Ordering::Acquire)
     }
 
-    /// Makes all actors take a snapshot, and waits until these are sent to the keepers.
+    /// Makes all actors take a snapshot, and waits until every live keeper has stored them.
     pub(super) async fn flush(&self) {
         self.flush_requests.send_modify(|number| *number += 1);
         let number = if self.is_leaving() { u64::MAX } else { *self.flush_requests.borrow() };

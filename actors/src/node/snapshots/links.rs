@@ -19,6 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of requests that may be queued for a link. Further callers wait.
 const QUEUED_REQUESTS_MAX: usize = 64;
+/// The number of requests between two searches for those whose callers have stopped waiting.
+const CLEANUP_STRIDE: u64 = 256;
 
 /// The reason why a request has had no effect, or may have had none.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -97,7 +99,9 @@ async fn exchange(Link { tx, mut rx, .. }: Link, mut requests: mpsc::Receiver<(S
             if responder.is_closed() {
                 continue;
             }
-            pending.lock().retain(|_, responder| !responder.is_closed());
+            if number.is_multiple_of(CLEANUP_STRIDE) {
+                pending.lock().retain(|_, responder| !responder.is_closed());
+            }
             pending.lock().insert(number, responder);
             let Ok(frame) = encode_one(&(number, request)) else { return };
             if tx.send(frame).await.is_err() {

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::SnapshotClient;
 use super::links::RequestError;
+use super::server::NEEDS_DATA_DIRS;
 use super::wire::{ActorDescription, Replica, SnapshotRequest, SnapshotResponse};
 
 /// How long a host retries before it reports a problem that may be transient.
@@ -31,6 +32,8 @@ const CONCURRENT_REQUESTS_MAX: usize = 32;
 enum LoadError {
     /// The leader did not answer.
     NoLeader(RequestError),
+    /// The leader refuses a new actor, for this reason.
+    Refused(String),
     /// These nodes did not answer, and may have the latest snapshot.
     Absent(Vec<NodeId>),
     /// The latest snapshot is on these nodes, which cannot read it for these reasons.
@@ -74,7 +77,7 @@ impl SnapshotClient {
             let may_be_transient = match &error {
                 LoadError::NoLeader(_) => true,
                 LoadError::Absent(nodes) => nodes.iter().all(|node| self.mesh.member(*node).is_some()),
-                LoadError::Unreadable(_) | LoadError::Lost => false,
+                LoadError::Refused(_) | LoadError::Unreadable(_) | LoadError::Lost => false,
             };
             if !may_be_transient || Instant::now() >= deadline || self.mesh.is_closed() {
                 return Err(search.explain(error));
@@ -88,6 +91,9 @@ impl SnapshotClient {
         search.description = match self.ask_leader(SnapshotRequest::Describe { name: spec.name.clone() }).await {
             Ok(SnapshotResponse::Description(description)) => description,
             Ok(_) => return Err(no_answer()),
+            Err(RequestError(problem)) if problem.starts_with(NEEDS_DATA_DIRS) => {
+                return Err(LoadError::Refused(problem));
+            }
             Err(error) => return Err(LoadError::NoLeader(error)),
         };
         search.description.floor.take_if(|floor| floor.spec != spec.id);
@@ -177,6 +183,7 @@ impl Search {
             voter.map_or_else(|| node.to_string(), |(_, name)| name.clone())
         };
         let problem = match error {
+            LoadError::Refused(problem) => return problem,
             LoadError::NoLeader(error) => {
                 return format!(
                     "the leader cannot be asked for its snapshots ({error}): check `{} status`",

@@ -7,13 +7,15 @@
 //! host:   replicator, loading -> SnapshotClient -> links ==> SnapshotServer -> store -> file    :keeper
 //! ```
 //!
-//! Snapshots are also in the bounded cache of `starling_remote`.
+//! A snapshot is *stored* once a majority of the voters has synced it, which `keepers` counts. Snapshots are also in
+//! the bounded cache of `starling_remote`.
 
 pub(super) mod backup;
 mod client;
 mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod keepers;
 mod links;
 mod loading;
 mod replicator;
@@ -22,5 +24,6 @@ mod store;
 pub(super) mod wire;
 
 pub(crate) use self::client::SnapshotClient;
+pub(crate) use self::keepers::Progress;
 pub(crate) use self::replicator::{ActorSnapshot, Replicator};
-pub(crate) use self::server::SnapshotServer;
+pub(crate) use self::server::{NEEDS_DATA_DIRS, SnapshotServer};

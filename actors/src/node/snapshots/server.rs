@@ -13,7 +13,7 @@ use starling_link::encode_one;
 use starling_remote::{SNAPSHOT_BYTES_MAX, Version};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, LinkReceiver, Offence};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::client::SnapshotClient;
@@ -24,8 +24,12 @@ use crate::node::directory_actor::DirectoryInput;
 use crate::node::leader_term::LeaderTerm;
 use crate::node::quorum_member::QuorumMember;
 
-/// The number of requests of one link that are handled concurrently. The link is not read meanwhile.
-const CONCURRENT_REQUESTS_MAX: usize = 16;
+/// The start of the reason why a cluster refuses a new actor with snapshots.
+pub(crate) const NEEDS_DATA_DIRS: &str = "its snapshots would not survive a restart";
+/// The number of requests of one link that are handled concurrently, and their size. The link is not read meanwhile.
+/// A file system commits concurrent syncs together.
+const CONCURRENT_REQUESTS_MAX: usize = 64;
+const CONCURRENT_BYTES_MAX: usize = 16 * SNAPSHOT_BYTES_MAX;
 /// The number of hosts that are asked to flush concurrently.
 const CONCURRENT_FLUSHES_MAX: usize = 64;
 /// The largest number of keepers in a record.
@@ -44,6 +48,8 @@ pub(crate) struct SnapshotServer {
     store: SnapshotStore,
     /// The quorum and the directory, on a node that may lead.
     voter: Option<(QuorumMember, Inbox<DirectoryInput>)>,
+    /// True if this node, as the leader, accepts new actors although the voters have no data directories.
+    is_in_memory: bool,
 }
 
 impl SnapshotServer {
@@ -51,21 +57,25 @@ impl SnapshotServer {
         client: Arc<SnapshotClient>,
         data_dir: Option<&Path>,
         voter: Option<(QuorumMember, Inbox<DirectoryInput>)>,
+        is_in_memory: bool,
     ) -> Result<SnapshotServer, DataError> {
-        Ok(SnapshotServer { store: SnapshotStore::open(data_dir, client.actors.clone())?, client, voter })
+        let store = SnapshotStore::open(data_dir, client.actors.clone())?;
+        Ok(SnapshotServer { client, store, voter, is_in_memory })
     }
 
     /// Serves a link until it is closed.
     pub(crate) async fn serve(&self, Link { peer, tx, rx }: Link) {
-        let tx = &tx;
-        let respond = |(number, request): (u64, SnapshotRequest)| async move {
+        let (tx, room) = (&tx, Arc::new(Semaphore::new(CONCURRENT_BYTES_MAX)));
+        let respond = |((number, request), permit): AdmittedRequest| async move {
+            let _permit = permit;
             let response = self.answer(peer, request).await.unwrap_or_else(SnapshotResponse::Failed);
             if let Ok(frame) = encode_one(&(number, response)) {
                 // An error means that the peer has gone.
                 let _ = tx.send(frame).await;
             }
         };
-        stream::unfold(rx, next_request).for_each_concurrent(CONCURRENT_REQUESTS_MAX, respond).await;
+        let requests = stream::unfold(rx, |rx| next_request(rx, room.clone()));
+        requests.for_each_concurrent(CONCURRENT_REQUESTS_MAX, respond).await;
     }
 
     async fn answer(&self, peer: NodeId, request: SnapshotRequest) -> Result<SnapshotResponse, String> {
@@ -73,7 +83,9 @@ impl SnapshotServer {
             SnapshotRequest::Store { name, record } => {
                 self.check_record(&name, &record).await?;
                 self.store.store(peer, &name, record).await?;
-                Ok(SnapshotResponse::Done)
+                // The host checks that it counts a majority of the right voters.
+                let (member, _) = self.voter.as_ref().ok_or("it is no voter")?;
+                Ok(SnapshotResponse::Voters(member.quorum.view().borrow().voters.clone()))
             }
             SnapshotRequest::Load { name, spec } => Ok(SnapshotResponse::Replicas(self.store.load(&name, spec).await)),
             SnapshotRequest::Flush => {
@@ -140,7 +152,30 @@ impl SnapshotServer {
             (node, member.map_or_else(|| node.to_string(), |member| member.info.name))
         };
         let voters = term.quorum.view().borrow().voters.clone();
-        Ok(ActorDescription { voters: voters.into_iter().map(with_name).collect(), floor, is_first_start })
+        let voters: Vec<(NodeId, String)> = voters.into_iter().map(with_name).collect();
+        if is_first_start && floor.is_none() && !self.is_in_memory {
+            self.check_data_dirs(&voters)?;
+        }
+        Ok(ActorDescription { voters, floor, is_first_start })
+    }
+
+    /// Fails unless most voters have data directories, so that every majority writes a snapshot to a disk.
+    fn check_data_dirs(&self, voters: &[(NodeId, String)]) -> Result<(), String> {
+        let mut volatile = Vec::new();
+        for (node, name) in voters {
+            let last_seen = || self.voter.as_ref().and_then(|(member, _)| member.last_seen(*node));
+            if self.client.mesh.member(*node).or_else(last_seen).is_some_and(|member| !member.info.keeps) {
+                volatile.push(name.as_str());
+            }
+        }
+        if 2 * volatile.len() < voters.len() {
+            return Ok(());
+        }
+        Err(format!(
+            "{NEEDS_DATA_DIRS}, since the voters [{}] have no data directory: set `NodeConfig::data_dir`, or \
+             `MeshOptions::in_memory` if the state may be lost",
+            volatile.join(", ")
+        ))
     }
 
     /// Lets an actor start from this node's snapshot. False if it has no readable one.
@@ -202,7 +237,12 @@ impl SnapshotServer {
     }
 }
 
-async fn next_request(mut rx: LinkReceiver) -> Option<((u64, SnapshotRequest), LinkReceiver)> {
-    let request = postcard::from_bytes(&rx.recv().await?);
-    Some((request.inspect_err(|error| rx.account().report(Offence::Malformed, error)).ok()?, rx))
+/// A request with its number, and its share of [`CONCURRENT_BYTES_MAX`].
+type AdmittedRequest = ((u64, SnapshotRequest), OwnedSemaphorePermit);
+
+async fn next_request(mut rx: LinkReceiver, room: Arc<Semaphore>) -> Option<(AdmittedRequest, LinkReceiver)> {
+    let frame = rx.recv().await?;
+    let permit = room.acquire_many_owned(frame.len().min(CONCURRENT_BYTES_MAX) as u32).await.ok()?;
+    let request = postcard::from_bytes(&frame).inspect_err(|error| rx.account().report(Offence::Malformed, error));
+    Some(((request.ok()?, permit), rx))
 }

@@ -21,7 +21,7 @@ use super::wire::{Replica, SnapshotRecord};
 /// The name of the folder in the data directory.
 pub(in crate::node) const FOLDER: &str = "snapshots";
 /// The largest number of threads that wait for the disk.
-const DISK_THREADS_MAX: usize = 16;
+const DISK_THREADS_MAX: usize = 64;
 
 pub(super) struct SnapshotStore {
     folder: Option<PathBuf>,
@@ -64,7 +64,7 @@ impl SnapshotStore {
         Ok(SnapshotStore { folder, actors, entries: Mutex::new(entries), disk_threads })
     }
 
-    /// Stores a snapshot, unless a later one is here. After an error it is only in memory.
+    /// Succeeds once this snapshot, or a later one of its incarnation, is synced. After an error it is at most in memory.
     pub(super) async fn store(&self, host: NodeId, name: &str, record: SnapshotRecord) -> Result<(), String> {
         let version = record.version;
         if let Some(state) = &record.state {
@@ -74,11 +74,15 @@ impl SnapshotStore {
         let stored = self.with_actor(version.spec, move |stored, folder| {
             let received = stored.received.as_ref().map(|(record, _)| record.version);
             let latest = received.max(stored.file);
-            if !record.is_final && latest.is_some_and(|latest| latest.incarnation > version.incarnation) {
+            if latest.is_some_and(|latest| latest.incarnation > version.incarnation) {
                 return Err("it has one from a later start of the actor".to_owned());
             }
-            if stored.is_deleted || Some(version) < latest {
-                return Ok(());
+            if stored.is_deleted {
+                return Err("the actor was stopped".to_owned());
+            }
+            if Some(version) < latest {
+                let is_synced = folder.is_none() || stored.file >= Some(version);
+                return if is_synced { Ok(()) } else { Err("a later one could not be written".to_owned()) };
             }
             stored.received = Some((SnapshotRecord { state: None, ..record.clone() }, record.state.is_some()));
             stored.is_accepted = false;

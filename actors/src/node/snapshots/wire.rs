@@ -19,7 +19,8 @@ pub(crate) struct SnapshotRecord {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SnapshotRequest {
-    /// To a keeper: stores the snapshot, unless it has a later one.
+    /// To a keeper: stores the snapshot, unless it has a later one. The response has the voters that the keeper knows, or
+    /// is `Done` in protocol 15.
     Store { name: String, record: SnapshotRecord },
     /// To a keeper: asks for its copies.
     Load { name: String, spec: u64 },

@@ -1,28 +1,23 @@
 //! Creates actors from bytes, for each type that is marked with `#[starling::actor]`.
 
-use std::any::type_name;
-use std::cell::RefCell;
+use std::any::{Any, type_name};
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{ActorContext, AsyncContext, Context};
-use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use starling_core::directory::{ActorSpec, Incarnation};
-use starling_remote::{Actors, SNAPSHOT_BYTES_MAX};
+use starling_remote::Actors;
 use tokio::sync::watch;
 
+use super::snapshot_driver::SnapshotDriver;
+use super::snapshot_writer::SnapshotWriter;
 use super::state_codec::StateCodec;
 use crate::node::snapshots::ActorSnapshot;
 use crate::node::threads::Threads;
 use starling_client::NodeClient;
 use starling_client::{ActorEnv, BoxError, RemoteActor, Snapshot};
-
-/// The shortest time between two snapshots.
-const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A type of which the cluster can spawn actors.
 pub struct ActorDef {
@@ -45,13 +40,15 @@ pub(super) struct ActorInit {
     pub(super) stop: watch::Receiver<bool>,
     /// The last snapshot. At first it has the state to restore, if there is one.
     pub(super) snapshots: watch::Sender<ActorSnapshot>,
-    /// Changes when the actor must take a snapshot.
+    /// The number of the last flush that was requested.
     pub(super) flush_requests: watch::Receiver<u64>,
 }
 
 /// An actor that is hosted, and that runs while its future is polled.
 pub(super) struct StartedActor {
     pub(super) actor: u64,
+    /// `None` if the actor has no snapshots.
+    pub(super) driver: Option<SnapshotDriver>,
     pub(super) running: LocalBoxFuture<'static, ()>,
 }
 
@@ -100,7 +97,7 @@ fn decode_args<A: RemoteActor>(init: &ActorInit) -> Result<A::Args, String> {
 
 fn create_from_args<A: RemoteActor>(init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = decode_args::<A>(&init)?;
-    start(init, |env| <A as RemoteActor>::create(args, env), |_| {}, |_| {})
+    start(init, |env| <A as RemoteActor>::create(args, env), |_| None)
 }
 
 fn restore_from_snapshot<A: Snapshot>(init: ActorInit) -> Result<StartedActor, BoxError> {
@@ -110,45 +107,27 @@ fn restore_from_snapshot<A: Snapshot>(init: ActorInit) -> Result<StartedActor, B
     let state = state.map(|state| codec.decode::<A::State>(&state)).transpose();
     let state =
         state.map_err(|error| format!("its snapshot does not decode as {}: {error}", type_name::<A::State>()))?;
-    let (latest, flush_requests) = (init.snapshots.clone(), init.flush_requests.clone());
-    let snapshots =
-        Rc::new(SnapshotWriter { name: init.spec.name.clone(), codec: codec.into(), latest, flush_requests });
-    let on_stop = snapshots.clone();
+    let (actors, flush_requests) = (init.actors.clone(), init.flush_requests.clone());
+    let mut writer = SnapshotWriter { codec, latest: init.snapshots.clone(), flush_requests };
+    let take = Box::new(move |actor: &dyn Any, answers: u64| writer.take::<A>(actor, answers));
     start(
         init,
         |env| match state {
             Some(state) => A::restore(args, state, env),
             None => <A as RemoteActor>::create(args, env),
         },
-        |context: &mut Context<A>| {
-            take_on_flush(context, snapshots.clone(), snapshots.flush_requests.clone());
-            context.run_interval(A::EVERY.max(SNAPSHOT_INTERVAL_MIN), move |actor, _| snapshots.take(actor));
+        |actor| {
+            let gate = actors.add_snapshot_gate(actor, !A::MAY_LOSE_ANSWERED_CHANGES, take);
+            Some(SnapshotDriver::new(actors, actor, gate, A::EVERY))
         },
-        move |actor| on_stop.take(actor),
     )
-}
-
-/// Takes a snapshot at each change of `requests`.
-fn take_on_flush<A: Snapshot>(
-    context: &mut Context<A>,
-    snapshots: Rc<SnapshotWriter>,
-    mut requests: watch::Receiver<u64>,
-) {
-    let requested = async move { requests.changed().await.ok().map(|()| requests) };
-    context.spawn(wrap_future::<_, A>(requested).map(|requests, actor, context: &mut Context<A>| {
-        if let Some(requests) = requests {
-            snapshots.take(actor);
-            take_on_flush(context, snapshots, requests);
-        }
-    }));
 }
 
 /// Hosts and creates an actor, and stops it on request.
 fn start<A: RemoteActor>(
     init: ActorInit,
     create: impl FnOnce(&ActorEnv) -> Result<A, BoxError>,
-    install: impl FnOnce(&mut Context<A>),
-    on_stop: impl FnOnce(&A) + 'static,
+    create_driver: impl FnOnce(u64) -> Option<SnapshotDriver>,
 ) -> Result<StartedActor, BoxError> {
     let ActorInit { actors, node_client, spec, incarnation, mut stop, .. } = init;
     let mut context = Context::<A>::new();
@@ -157,16 +136,19 @@ fn start<A: RemoteActor>(
     let env = ActorEnv::new(actors.clone(), node_client, &spec.name, actor);
     let created = create(&env)?;
     guard.disarm();
-    install(&mut context);
+    let driver = create_driver(actor);
+    let gate = driver.as_ref().map(|driver| driver.gate().clone());
     let stopped = async move {
         // An error means that the node has shut down.
         let _ = stop.wait_for(|stop| *stop).await;
     };
-    context.spawn(wrap_future::<_, A>(stopped).map(|(), actor, context: &mut Context<A>| {
-        on_stop(actor);
+    context.spawn(wrap_future::<_, A>(stopped).map(move |(), actor: &mut A, context: &mut Context<A>| {
+        if let Some(gate) = gate {
+            gate.take_snapshot(&*actor);
+        }
         context.stop();
     }));
-    Ok(StartedActor { actor, running: Box::pin(context.into_future(created)) })
+    Ok(StartedActor { actor, driver, running: Box::pin(context.into_future(created)) })
 }
 
 /// Stops hosting an actor if its creation fails.
@@ -188,44 +170,5 @@ impl Drop for HostingGuard<'_> {
         if !self.is_created {
             self.actors.let_go(self.actor);
         }
-    }
-}
-
-/// Takes the snapshots of one actor.
-struct SnapshotWriter {
-    name: String,
-    codec: RefCell<StateCodec>,
-    latest: watch::Sender<ActorSnapshot>,
-    flush_requests: watch::Receiver<u64>,
-}
-
-impl SnapshotWriter {
-    fn take<A: Snapshot>(&self, actor: &A) {
-        let flush = *self.flush_requests.borrow();
-        let encoded = self.codec.borrow_mut().encode(&actor.snapshot());
-        self.publish(encoded, type_name::<A::State>(), flush);
-    }
-
-    fn publish(&self, encoded: Result<Bytes, String>, state_type: &str, flush: u64) {
-        let state = match encoded {
-            Ok(state) if state.len() <= SNAPSHOT_BYTES_MAX => Some(state),
-            Ok(state) => {
-                let (bytes, max) = (state.len(), SNAPSHOT_BYTES_MAX);
-                tracing::error!(actor = self.name, bytes, max, "the state of an actor is too large to be kept");
-                None
-            }
-            Err(error) => {
-                tracing::error!(actor = self.name, state_type, %error, "the state of an actor cannot be encoded");
-                None
-            }
-        };
-        let has_changed = state.is_some() && state != self.latest.borrow().state;
-        self.latest.send_if_modified(|latest| {
-            if has_changed {
-                latest.state = state;
-                latest.changes += 1;
-            }
-            std::mem::replace(&mut latest.flush, flush) != flush || has_changed
-        });
     }
 }

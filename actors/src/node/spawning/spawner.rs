@@ -1,6 +1,7 @@
 //! Starts and stops the actors that the directory spawns on this node.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +10,16 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{
-    ActorSpec, End, FromNode, Incarnation, Restart, SPAWNED_ON_NODE_MAX, STATE_UNAVAILABLE,
+    ActorSpec, End, FromNode, Incarnation, Restart, SPAWNED_ON_NODE_MAX, STATE_NOT_STORED, STATE_UNAVAILABLE,
 };
 use starling_remote::{Actors, DrainDeadlines, EndReason};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::actor_def::{ActorDef, ActorInit, StartedActor};
-use crate::node::snapshots::{ActorSnapshot, Replicator, SnapshotClient};
+use super::snapshot_driver::SnapshotDriver;
+use crate::node::snapshots::{ActorSnapshot, NEEDS_DATA_DIRS, Replicator, SnapshotClient};
 use crate::node::threads::ActorThreads;
 use starling_client::NodeClient;
 use starling_link::background::spawn_on;
@@ -27,6 +29,8 @@ use starling_link::{ActorSpawner, DirectoryLink};
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a start waits for the actor's earlier incarnation on this node, which may be sending its last snapshot.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which a draining actor checks whether it has been stopped for good meanwhile.
+const FINAL_STOP_INTERVAL: Duration = Duration::from_millis(50);
 /// The end of the message about a state that the program has rejected.
 const RESTORE_REMEDY: &str = "; start a node whose program can restore it, or to discard the state, call `stop_actor` \
                               and spawn the actor again";
@@ -71,6 +75,13 @@ impl LocalActor {
     }
 }
 
+/// How an actor that was created has ended.
+enum Ending {
+    Ended(End),
+    /// The node has ended the actor, since its state cannot be stored for this reason.
+    NotStored(String),
+}
+
 /// A request from the directory to spawn an actor here.
 struct SpawnRequest {
     actors: Actors,
@@ -86,7 +97,7 @@ impl SpawnRequest {
         let requested = self.drain.clone().wait_for(Option::is_some).await.ok().and_then(|deadlines| *deadlines);
         match requested {
             Some(deadlines) => deadlines,
-            None => std::future::pending().await,
+            None => pending().await,
         }
     }
 }
@@ -162,7 +173,15 @@ impl Spawner {
             (state.local_actors.remove(&name), state.is_leaving)
         };
         let is_final = match &result {
-            Ok(end) => {
+            Ok(Ending::NotStored(problem)) => {
+                tracing::error!(actor = name, problem, "the state of an actor cannot be stored, so the actor restarts");
+                let outcome = Err(format!("{STATE_NOT_STORED}{problem}"));
+                request.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
+                // A leader of protocol 15 ignores that report, and restarts the actor after this one.
+                request.directory.report_left(name.clone(), incarnation);
+                false
+            }
+            Ok(Ending::Ended(end)) => {
                 tracing::info!(actor = name, ?end, "a spawned actor has ended");
                 let is_last = *end == End::Stopped && spec.restart != Restart::Always;
                 let was_stopped = *request.stop.borrow();
@@ -193,7 +212,7 @@ impl Spawner {
     }
 
     /// Creates the actor and waits until it stops. Fails if it cannot be created.
-    async fn create_and_run(&self, request: &SpawnRequest) -> Result<End, String> {
+    async fn create_and_run(&self, request: &SpawnRequest) -> Result<Ending, String> {
         let SpawnRequest { actors, directory, spec, incarnation, stop, .. } = request;
         let (name, incarnation) = (&spec.name, *incarnation);
         let def = ActorDef::find(&spec.type_name)
@@ -223,7 +242,8 @@ impl Spawner {
             outcome = created_rx => outcome.ok(),
             () = async { sleep_until(request.wait_for_drain_request().await.blocked).await } => None,
         };
-        let actor = outcome.unwrap_or_else(|| Err("the node is shutting down".to_owned())).map_err(start_error)?;
+        let outcome = outcome.unwrap_or_else(|| Err("the node is shutting down".to_owned()));
+        let (actor, driver) = outcome.map_err(start_error)?;
         let mut replicator = None;
         if def.has_snapshots {
             replicator = Some(Replicator::start(&self.snapshots, spec, incarnation, latest_snapshot).await);
@@ -241,22 +261,67 @@ impl Spawner {
                 () = drain_on_request(request, actor) => End::Stopped,
             }
         };
-        let end = match replicator {
-            None => ending.await,
-            Some(mut replicator) => {
-                let end = tokio::select! {
-                    end = ending => end,
-                    never = replicator.run() => match never {},
-                };
-                if !self.lock().local_actors.get(name).is_some_and(|local_actor| local_actor.is_final) {
-                    replicator.finish().await;
-                }
-                end
-            }
+        let ending = match replicator.zip(driver) {
+            None => Ending::Ended(ending.await),
+            Some((replicator, driver)) => self.store_snapshots(request, replicator, driver, ending).await,
         };
         actors.let_go(actor);
         drop(running);
-        Ok(end)
+        Ok(ending)
+    }
+
+    /// Stores an actor's snapshots and releases its answers, until it has ended and its last snapshot is stored.
+    async fn store_snapshots(
+        &self,
+        request: &SpawnRequest,
+        mut replicator: Replicator<'_>,
+        driver: SnapshotDriver,
+        ending: impl Future<Output = End>,
+    ) -> Ending {
+        let stored = replicator.stored_answers();
+        let storing = async {
+            tokio::select! {
+                never = replicator.run() => match never {},
+                never = driver.run(&stored, self.snapshots.flush_requests()) => match never {},
+                () = self.wait_for_final_stop(request) => {}
+            }
+            // The actor has left the ledger, so the voters refuse the snapshots of its drain.
+            driver.release_all().await;
+            pending::<End>().await
+        };
+        let end = tokio::select! {
+            end = ending => end,
+            end = storing => end,
+        };
+        if self.is_stopped_for_good(request) {
+            driver.release_all().await;
+            return Ending::Ended(end);
+        }
+        let is_stored = replicator.finish().await;
+        let stored = *stored.borrow();
+        driver.release_last(stored).await;
+        if *request.stop.borrow() {
+            return Ending::Ended(end);
+        }
+        if let Some(problem) = driver.gate().problem() {
+            return Ending::NotStored(problem.to_owned());
+        }
+        // No snapshot can follow a future in which the actor stops itself, but its state is deleted anyway.
+        if is_stored && end == End::Stopped && request.spec.restart != Restart::Always {
+            driver.release_all().await;
+        }
+        Ending::Ended(end)
+    }
+
+    fn is_stopped_for_good(&self, request: &SpawnRequest) -> bool {
+        self.lock().local_actors.get(&request.spec.name).is_some_and(|local_actor| local_actor.is_final)
+    }
+
+    async fn wait_for_final_stop(&self, request: &SpawnRequest) {
+        request.wait_for_drain_request().await;
+        while !self.is_stopped_for_good(request) {
+            sleep(FINAL_STOP_INTERVAL).await;
+        }
     }
 
     /// Finds the state that an actor starts from, unless it is told to stop first.
@@ -266,7 +331,9 @@ impl Spawner {
             loaded = self.snapshots.load(&request.spec, request.incarnation) => loaded,
             _ = stop.wait_for(|stop| *stop) => Err("its start was cancelled".to_owned()),
         };
-        loaded.map_err(|problem| format!("{STATE_UNAVAILABLE}{problem}"))
+        loaded.map_err(|problem| {
+            if problem.starts_with(NEEDS_DATA_DIRS) { problem } else { format!("{STATE_UNAVAILABLE}{problem}") }
+        })
     }
 }
 
@@ -348,19 +415,23 @@ async fn drain_on_request(request: &SpawnRequest, actor: u64) {
 async fn run(
     def: &'static ActorDef,
     init: ActorInit,
-    created_tx: oneshot::Sender<Result<u64, String>>,
+    created_tx: oneshot::Sender<Result<(u64, Option<SnapshotDriver>), String>>,
     end_tx: oneshot::Sender<End>,
 ) {
     let (actors, stop) = (init.actors.clone(), init.stop.clone());
     let start_result = catch_unwind(AssertUnwindSafe(|| def.start(init)));
     // The receivers are gone if the node has stopped.
     match start_result {
-        Ok(Ok(StartedActor { actor, running })) => {
+        Ok(Ok(StartedActor { actor, driver, running })) => {
             let mut running = actors.lease_of(actor).pause_while_expired(running);
-            let _ = created_tx.send(Ok(actor));
+            let gate = driver.as_ref().map(|driver| driver.gate().clone());
+            drop(created_tx.send(Ok((actor, driver))));
             let outcome = AssertUnwindSafe(&mut running).catch_unwind().await;
             match &outcome {
                 Err(panic) => actors.set_end_reason(actor, EndReason::from_panic(&**panic)),
+                Ok(()) if let Some(problem) = gate.as_ref().and_then(|gate| gate.problem()) => {
+                    actors.set_end_reason(actor, EndReason::from_panic(&format!("{STATE_NOT_STORED}{problem}")));
+                }
                 // Other requests to stop have noted their own reasons.
                 Ok(()) if *stop.borrow() => actors.set_end_reason(actor, EndReason::NodeShutdown),
                 Ok(()) => {}

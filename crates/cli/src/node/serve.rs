@@ -45,7 +45,7 @@ pub(crate) struct NodeOptions {
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 
-    /// Do not persist state. A restarted scheduler loses detached jobs and data sets.
+    /// Do not persist state. A restarted scheduler loses detached jobs, data sets and the snapshots of actors.
     #[arg(long, conflicts_with = "data_dir")]
     no_data_dir: bool,
 
@@ -172,6 +172,9 @@ pub(crate) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
     }
     if let Some(state_directory) = state_directory() {
         mesh = mesh.supersede_directories_in(state_directory);
+    }
+    if options.no_data_dir {
+        mesh = mesh.in_memory();
     }
     if options.bootstraps_together(&file) && config.role.may_lead() {
         mesh = mesh.bootstrap_together();

@@ -21,7 +21,7 @@ impl Cluster {
     /// Starts a spawned actor that was given up, or whose state cannot be loaded, from the latest snapshot that is left.
     ///
     /// Changes after that snapshot are lost for good, even if a node with a later one returns. If a new actor has been
-    /// spawned in place of one that was given up, it is given up in its turn, and keeps its last periodic snapshot.
+    /// spawned in place of one that was given up, it is given up in its turn, and keeps its last snapshot.
     ///
     /// # Errors
     /// [`ActorsError::Refused`] if there is no such actor, a registered one has its name, or no node has a readable

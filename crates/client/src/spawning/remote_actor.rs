@@ -43,18 +43,21 @@ pub trait RemoteActor: Actor<Context = Context<Self>> {
     fn create(args: Self::Args, env: &ActorEnv) -> Result<Self, BoxError>;
 }
 
-/// An actor that resumes from its last snapshot after a restart. The voters store the snapshots, on disk if they have
-/// data directories. Declared with `#[starling::actor(snapshot)]`.
+/// An actor that resumes from its last snapshot after a restart. Declared with `#[starling::actor(snapshot)]`.
 ///
-/// Messages that were handled after the last snapshot are lost. If a message must not be lost, answer it only after a
-/// snapshot that includes it, or send it again.
+/// The actor's answers, and `flush`, wait until a majority of the voters has synced a snapshot that covers them.
+/// Concurrent callers share one write, and an unchanged state is not written again.
 pub trait Snapshot: RemoteActor {
-    /// The actor's state. Its encoding may have at most 8 MiB.
+    /// The actor's state. If it cannot be encoded in at most 8 MiB, the waiting calls fail with `RemoteError::NotStored`,
+    /// and the actor restarts from its last snapshot.
     type State: Serialize + DeserializeOwned;
 
-    /// The time between two snapshots. A snapshot that equals the last one is not sent. When its node or a voter
-    /// leaves, the actor takes one more.
-    const EVERY: Duration;
+    /// The time between two snapshots of the changes that nobody waits for, such as those of tells and timers.
+    const EVERY: Duration = Duration::from_secs(1);
+
+    /// If true, the actor answers at once, and stores its state only [periodically](Snapshot::EVERY). A panic or the
+    /// loss of its node then loses the changes since the last snapshot, although their senders have got answers.
+    const MAY_LOSE_ANSWERED_CHANGES: bool = false;
 
     /// If true, the state is encoded with the names of its fields, once all nodes can read that. A later build may then
     /// add a field with a default, and a build that does not know a field keeps it.

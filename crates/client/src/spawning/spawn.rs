@@ -18,12 +18,12 @@ use crate::cluster::Cluster;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpawnError {
-    /// Another actor holds the name.
-    #[error("the name {name} is held by an actor on node {node}")]
+    /// Another actor holds the name. That may be a permanently failed actor with a snapshot.
+    #[error("the name {name} is held by {}", describe_holder(*node))]
     NameTaken {
         /// The name.
         name: String,
-        /// The node of the actor that holds the name.
+        /// The node of the actor that holds the name. It is `NodeId::default()` if that actor has failed permanently.
         node: NodeId,
     },
     /// The arguments cannot be encoded.
@@ -60,6 +60,14 @@ pub enum SpawnError {
         /// The reason.
         problem: String,
     },
+}
+
+fn describe_holder(node: NodeId) -> String {
+    if node == NodeId::default() {
+        "an actor that has failed permanently: `restore_actor` starts it again, and `stop_actor` discards it".to_owned()
+    } else {
+        format!("an actor on node {node}")
+    }
 }
 
 /// The reasons why actors could not be listed or stopped.
@@ -182,8 +190,8 @@ impl Cluster {
     /// fails, or when its node is lost. The actor holds the name in the whole cluster, and runs without any client until it ends by
     /// itself or is [stopped](Cluster::stop_actor).
     ///
-    /// If an actor of this name was given up, the new one starts afresh, and the leader logs a warning.
-    /// [`restore_actor`](Cluster::restore_actor) can still bring back the old one.
+    /// A permanently failed actor with a snapshot keeps its name, until it is [restored](Cluster::restore_actor) or
+    /// stopped. An actor with snapshots needs voters with data directories, unless the cluster was made in-memory.
     ///
     /// The programs of the nodes must have the actor's type. Start them from the program that spawns it.
     ///

@@ -33,7 +33,8 @@ use self::registered::RegisteredNames;
 use self::spawned::{EndCause, SpawnPhase, SpawnedActor};
 pub use self::wire::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, ActorStatus, Answer, Ask, End, FromNode, HOST_LEFT, HeldName, Holder,
-    Incarnation, LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Renewal, Restart, STATE_UNAVAILABLE, ToNode,
+    Incarnation, KEEPS_NAME, LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Renewal, Restart, STATE_NOT_STORED,
+    STATE_UNAVAILABLE, ToNode,
 };
 
 /// The time that a new directory waits for the reports of nodes, in microseconds.
@@ -442,6 +443,9 @@ impl Directory {
         }
         let failed = || self.failed.iter().find(|(failed, _)| failed == name);
         match self.holder(name) {
+            None if let Some(reason) = self.failure_that_keeps(name) => {
+                Answer::GivenUp(format!("{reason}{KEEPS_NAME}"))
+            }
             None if let Some((_, reason)) = failed() => Answer::GivenUp(reason.clone()),
             holder => Answer::Held(holder.cloned()),
         }

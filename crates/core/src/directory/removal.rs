@@ -11,7 +11,7 @@ use super::{ActorSpec, Answer, Directory, Effects, FAILED_MAX, Holder, ReplyTo, 
 use crate::ids::Time;
 use crate::protocol::{GivenUpActor, LedgerEntry};
 
-/// The delay before giving an actor up is retried, in microseconds. In an upgrade, each attempt asks all nodes.
+/// The delay before giving an actor up is retried, in microseconds. The ledger may have no room for it.
 const GIVE_UP_RETRY_US: u64 = 5_000_000;
 const REPLACED: &str = "another actor of its name was restored";
 
@@ -129,6 +129,21 @@ impl Directory {
             let mut removal = Removal { cause: RemovalCause::Ended, step: RemovalStep::Logging, waiters: Vec::new() };
             removal.log(name, effects);
             spawned.phase = SpawnPhase::Forgetting { holder, removal };
+        }
+    }
+
+    /// The reason why the actor of this name was given up, if it keeps the name. It does while the ledger records that, and
+    /// afterwards if it has a snapshot, so that no new actor silently starts without its state.
+    pub(super) fn failure_that_keeps(&self, name: &str) -> Option<&str> {
+        match self.spawned.get(name).map(|spawned| &spawned.phase) {
+            Some(SpawnPhase::Forgetting { removal: Removal { cause: RemovalCause::GivenUp(reason), .. }, .. }) => {
+                Some(reason)
+            }
+            Some(_) => None,
+            None => {
+                let kept = self.given_up.iter().rfind(|actor| actor.spec.name == name && actor.floor.is_some());
+                kept.map(|actor| actor.reason.as_str())
+            }
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::removal::Removal;
 use super::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, Answer, Directory, Effects, HOST_LEFT, HeldName, Holder, Incarnation,
-    KnownNode, Placement, ReplyTo, Restart, SPAWNED_BYTES_MAX, SPAWNED_MAX, SPAWNED_ON_NODE_MAX, STATE_UNAVAILABLE,
-    ToNode, check_name,
+    KnownNode, Placement, ReplyTo, Restart, SPAWNED_BYTES_MAX, SPAWNED_MAX, SPAWNED_ON_NODE_MAX, STATE_NOT_STORED,
+    STATE_UNAVAILABLE, ToNode, check_name,
 };
 use crate::ids::{NodeId, Time};
 use crate::protocol::LedgerEntry;
@@ -91,6 +91,8 @@ pub(super) enum EndCause {
     Panicked,
     /// The actor failed to start.
     StartFailed(String),
+    /// The node has ended the actor, since its state cannot be stored. The text says so.
+    NotStored(String),
     /// The actor ended on a node without a link.
     EndedUnlinked,
     /// The node of this name was lost with the actor.
@@ -105,6 +107,7 @@ impl EndCause {
             EndCause::Stopped => "it stopped itself".to_owned(),
             EndCause::Panicked => "it panicked".to_owned(),
             EndCause::StartFailed(problem) => format!("it could not be created: {problem}"),
+            EndCause::NotStored(problem) => problem.clone(),
             EndCause::EndedUnlinked => "it ended while its node had no link to the scheduler".to_owned(),
             EndCause::NodeLost(name) => format!("its node {name} was lost"),
             EndCause::NodeLeft(name) => format!("its node {name} has left"),
@@ -261,6 +264,10 @@ impl Directory {
             let problem = format!("an actor with the name {name} is spawned, but is not running at the moment");
             return Err(spawned.node().map_or(Answer::Problem(problem), Answer::Taken));
         }
+        if self.failure_that_keeps(name).is_some() {
+            // The actor has no node.
+            return Err(Answer::Taken(NodeId::default()));
+        }
         let problem = |text: String| Err(Answer::Problem(text));
         if spec.args.len() > ARGS_BYTES_MAX {
             return problem(format!(
@@ -342,6 +349,9 @@ impl Directory {
                 let node_name = self.nodes.get(&node).map(|node| node.info.name.clone()).unwrap_or_default();
                 self.on_actor_ended(now, name, &EndCause::NodeLeft(node_name), effects);
                 self.start_due_actor(now, name, effects);
+            }
+            Err(problem) if problem.starts_with(STATE_NOT_STORED) && self.runs(node, name, incarnation) => {
+                self.on_actor_ended(now, name, &EndCause::NotStored(problem), effects);
             }
             Err(problem) if is_awaited => self.on_actor_ended(now, name, &EndCause::StartFailed(problem), effects),
             Err(_) => {}
@@ -467,6 +477,11 @@ impl Directory {
         }
         spawned.restarts = spawned.restarts.saturating_add(1);
         if has_lost_node {
+            return;
+        }
+        if matches!(cause, EndCause::NotStored(_)) {
+            spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + BACKOFF_US) };
+            spawned.lookups.get_or_insert_default();
             return;
         }
         let (max, within) = match spawned.spec.restart {

@@ -15,6 +15,11 @@ pub const NAME_BYTES_MAX: usize = 256;
 /// The prefix of the problem of a spawned actor that has state, but cannot be started from it. Such a start is retried
 /// without limit, and lookups get [`Answer::GivenUp`] with the problem meanwhile.
 pub const STATE_UNAVAILABLE: &str = "its state cannot be loaded: ";
+/// The prefix of the outcome of [`FromNode::Started`] for a running actor that its node has ended, since its state cannot be
+/// stored. That is no failure of the actor. Protocol 15 ignores such a report.
+pub const STATE_NOT_STORED: &str = "its state cannot be stored: ";
+/// The end of the reason in [`Answer::GivenUp`] if no other actor can be spawned under the name.
+pub const KEEPS_NAME: &str = ", and it keeps its name";
 /// The outcome of [`FromNode::Started`] for an actor that a leaving node has stopped, so that another can start it. Since
 /// protocol 15.
 pub const HOST_LEFT: &str = "its node is leaving";

@@ -222,6 +222,16 @@ impl LedgerState {
         }
     }
 
+    /// Returns whether the spawned actor of this name can be given up without deleting the snapshot of any actor.
+    pub fn has_room_to_give_up(&self, name: &str) -> bool {
+        let Some(spec) = self.released.actors.get(name).filter(|_| self.snapshot_floor(name).is_some()) else {
+            return true;
+        };
+        let with_snapshots = || self.given_up.iter().filter(|actor| actor.floor.is_some());
+        let args_bytes: usize = with_snapshots().map(|actor| actor.spec.args.len()).sum();
+        with_snapshots().count() < GIVEN_UP_MAX && args_bytes + spec.args.len() <= GIVEN_UP_BYTES_MAX
+    }
+
     /// The actors that were given up and can be restored, the oldest first.
     pub fn given_up(&self) -> &[Arc<GivenUpActor>] {
         &self.given_up

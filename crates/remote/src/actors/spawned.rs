@@ -1,6 +1,7 @@
 //! Hosting of spawned actors, and the replication of their snapshots.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context};
@@ -17,6 +18,8 @@ use crate::hosting::snapshots::Snapshot;
 use crate::hosting::table::NameTaken;
 use crate::mailbox::lease::NodeLease;
 use crate::mailbox::pausing::ActorLease;
+use crate::mailbox::delivery::Control;
+use crate::mailbox::snapshot_gate::{SnapshotGate, TakeSnapshot};
 use crate::protocol::wire::{ActorId, ToHost, Version};
 
 /// The number of other nodes that store a snapshot.
@@ -65,6 +68,28 @@ impl Actors {
     #[doc(hidden)]
     pub fn lease_of(&self, actor: ActorId) -> ActorLease {
         ActorLease { status: self.hosted(actor).map(|hosted| hosted.status.clone()) }
+    }
+
+    /// Makes a hosted actor take snapshots, before it handles its first message. With `holds_answers`, its answers wait
+    /// at the returned gate.
+    #[doc(hidden)]
+    pub fn add_snapshot_gate(&self, actor: ActorId, holds_answers: bool, take: TakeSnapshot) -> Arc<SnapshotGate> {
+        let gate = Arc::new(SnapshotGate::new(holds_answers, take));
+        if let Some(hosted) = self.hosted(actor) {
+            hosted.status.snapshot_gate.get_or_init(|| gate.clone());
+        }
+        gate
+    }
+
+    /// Makes an actor take a snapshot after its running handler, or at once if it is idle.
+    #[doc(hidden)]
+    pub fn request_snapshot(&self, actor: ActorId) {
+        if let Some(hosted) = self.hosted(actor)
+            && let Some(gate) = hosted.status.snapshot_gate.get()
+            && gate.request()
+        {
+            hosted.send_control(Control::Snapshot(gate.clone()));
+        }
     }
 
     /// Stops hosting the actor, which drops its backlog. Senders then learn that it has stopped.

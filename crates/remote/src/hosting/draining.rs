@@ -61,6 +61,9 @@ impl HostedActor {
             self.drain.is_moving.store(is_moving, Ordering::Release);
             self.drain.began_at.get_or_init(Instant::now);
             self.links().iter().for_each(|link| link.announce_closing(is_moving));
+            if let Some(gate) = self.status.holding_gate() {
+                gate.note_drain();
+            }
         }
     }
 

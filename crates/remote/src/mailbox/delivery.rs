@@ -26,8 +26,10 @@ use tracing::{Instrument, Span};
 
 use crate::deadlock::caller::{PrivateHandler, RunningHandler};
 use crate::mailbox::end_observer::EndObserver;
+use crate::mailbox::held_answer::HeldAnswer;
 use crate::mailbox::metrics::Sample;
 use crate::mailbox::receipt::{FlowControl, Receipt, Reply};
+use crate::mailbox::snapshot_gate::SnapshotGate;
 use crate::mailbox::spans::{InstrumentedActorFuture, handler_span};
 use crate::mailbox::status::HostedStatus;
 use crate::mailbox::turns::yield_if_turn_is_over;
@@ -90,6 +92,8 @@ pub(crate) enum Control {
     /// Is dropped once the handlers of all earlier messages have started.
     Barrier(Box<dyn Send + Sync>),
     Observe(EndObserver),
+    /// Makes the actor take the snapshot that was requested, unless it has done so between two handlers.
+    Snapshot(Arc<SnapshotGate>),
 }
 
 /// Where the outcome of a message goes. Dropping it reports that the message was not handled.
@@ -157,7 +161,16 @@ impl<M: RemoteMessage> Delivered<M> {
                 run_handler(actor, context, queued);
                 yield_if_turn_is_over(context);
             }
-            Delivery::Control(Control::FlushMarker(batch)) => drop(batch),
+            Delivery::Control(Control::FlushMarker(batch)) => {
+                if let Some(gate) = batch.status().holding_gate() {
+                    gate.note_flush(&batch);
+                }
+            }
+            Delivery::Control(Control::Snapshot(gate)) => {
+                if !gate.take_if_requested(&*actor) {
+                    context.terminate();
+                }
+            }
             Delivery::Control(Control::Barrier(signal)) => drop(signal),
             Delivery::Control(Control::Observe(observer)) => {
                 observer.status().actor_task.note_current();
@@ -179,6 +192,11 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
     if status.is_some_and(|status| status.is_cut.load(Ordering::Acquire)) {
         return QueuedMessage { message, channel, trace, return_tx }.abandon();
     }
+    let gate = status.and_then(|status| status.snapshot_gate.get()).cloned();
+    if gate.as_ref().is_some_and(|gate| !gate.take_if_due(&*actor)) {
+        context.terminate();
+        return QueuedMessage { message, channel, trace, return_tx }.abandon();
+    }
     let span = trace.map(|trace| handler_span(&trace, status.map(|status| &*status.name), M::DEF.name));
     let _entered = span.as_ref().map(Span::enter);
     let sample = status.and_then(|status| status.stats.start());
@@ -192,12 +210,13 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
     // These responses are the result itself, so no channel has to be allocated to learn when it is there.
     let response_type = TypeId::of::<<A as Handler<M>>::Result>();
     let is_result = response_type == TypeId::of::<M::Result>() || response_type == TypeId::of::<MessageResult<M>>();
+    let is_immediate = is_result && !gate.as_ref().is_some_and(|gate| gate.holds_answers());
     match channel {
-        ReplyChannel::Tell(receipt) if is_result => {
+        ReplyChannel::Tell(receipt) if is_immediate => {
             response.handle(context, None);
             receipt.handled(sample);
         }
-        ReplyChannel::LocalAsk(receipt, result_tx) if is_result => {
+        ReplyChannel::LocalAsk(receipt, result_tx) if is_immediate => {
             receipt.handled(sample);
             response.handle(context, Some(result_tx));
         }
@@ -207,6 +226,22 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
             }
             run_response::<A, M, _>(response, context, channel, sample, span.clone());
         }
+    }
+    if let Some(gate) = gate {
+        take_snapshot_after_handler(&gate, actor, context);
+    }
+}
+
+fn take_snapshot_after_handler<A: Actor<Context = Context<A>>>(gate: &SnapshotGate, actor: &A, context: &mut Context<A>) {
+    let can_be_stored = if context.state().alive() {
+        // A handler that waits in the context may have made only a part of its change.
+        context.waiting() || gate.take_if_due(actor)
+    } else {
+        // The handler has stopped its actor, so there is no later chance.
+        gate.take_snapshot(actor)
+    };
+    if !can_be_stored {
+        context.terminate();
     }
 }
 
@@ -246,7 +281,7 @@ fn run_response<A: Accepts<M>, M: RemoteMessage, R: MessageResponse<A, M> + 'sta
         // A custom response has dropped the sender. That is a loss only for someone who waits for the answer.
         Err(TryRecvError::Closed) => {
             if let ReplyChannel::Tell(receipt) = channel {
-                receipt.handled(sample);
+                complete_tell(receipt, sample);
             }
         }
     }
@@ -286,7 +321,7 @@ fn instrument<A: Actor, R: 'static>(response: &mut dyn Any, span: &Span) {
     }
 }
 
-impl<R: Serialize + DeserializeOwned> ReplyChannel<R> {
+impl<R: Serialize + DeserializeOwned + Send + 'static> ReplyChannel<R> {
     fn receipt(&self) -> Option<&Receipt> {
         match self {
             ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => Some(receipt),
@@ -304,21 +339,44 @@ impl<R: Serialize + DeserializeOwned> ReplyChannel<R> {
         }
     }
 
+    /// Passes a handler's result on, or leaves that to the actor's snapshot gate.
     fn complete(self, result: R, sample: Option<Sample>) {
         match self {
-            ReplyChannel::Tell(receipt) => receipt.handled(sample),
+            ReplyChannel::Tell(receipt) => complete_tell(receipt, sample),
+            ReplyChannel::LocalAsk(receipt, result_tx) if let Some(gate) = receipt.holding_gate() => {
+                receipt.finish_handler(sample);
+                gate.hold(HeldAnswer::Local(receipt, Box::new((result_tx, result))));
+            }
             ReplyChannel::LocalAsk(receipt, result_tx) => {
                 receipt.handled(sample);
                 // The caller may have stopped waiting.
                 drop(result_tx.send(result));
             }
-            ReplyChannel::Ask(reply) => reply.answer(&result, sample),
+            ReplyChannel::Ask(reply) => {
+                // A drain must wait for the encoding too.
+                let encoded = reply.encode(&result);
+                if let Some(receipt) = reply.receipt() {
+                    receipt.finish_handler(sample);
+                }
+                match reply.receipt().and_then(Receipt::holding_gate) {
+                    Some(gate) => gate.hold(HeldAnswer::Remote(reply, encoded)),
+                    None => reply.settle(encoded),
+                }
+            }
         }
     }
 }
 
+fn complete_tell(receipt: Receipt, sample: Option<Sample>) {
+    let Some(gate) = receipt.holding_gate() else { return receipt.handled(sample) };
+    receipt.finish_handler(sample);
+    // The message is gone, so its bytes must not keep the sender waiting for the next snapshot.
+    receipt.started();
+    gate.hold(HeldAnswer::Tell(receipt));
+}
+
 /// An asynchronous handler whose future has not ended.
-struct AsyncHandler<R: Serialize + DeserializeOwned> {
+struct AsyncHandler<R: Serialize + DeserializeOwned + Send + 'static> {
     result_rx: oneshot::Receiver<R>,
     /// `None` once the result is passed on.
     channel: Option<ReplyChannel<R>>,
@@ -327,7 +385,7 @@ struct AsyncHandler<R: Serialize + DeserializeOwned> {
     _private: Option<PrivateHandler>,
 }
 
-impl<R: Serialize + DeserializeOwned> AsyncHandler<R> {
+impl<R: Serialize + DeserializeOwned + Send + 'static> AsyncHandler<R> {
     async fn wait(mut self) {
         if let Ok(result) = (&mut self.result_rx).await {
             self.complete(result);
@@ -341,7 +399,7 @@ impl<R: Serialize + DeserializeOwned> AsyncHandler<R> {
     }
 }
 
-impl<R: Serialize + DeserializeOwned> Drop for AsyncHandler<R> {
+impl<R: Serialize + DeserializeOwned + Send + 'static> Drop for AsyncHandler<R> {
     /// The actor's arbiter may stop between the end of the handler and the next poll of this task.
     fn drop(&mut self) {
         if let Ok(result) = self.result_rx.try_recv() {

@@ -4,15 +4,18 @@
 //! - `delivery` runs the handler.
 //! - `lease` says whether the actor may use its name, and `pausing` holds it back while it may not.
 //! - `receipt` returns the answer and the credit, or reports a loss.
+//! - `snapshot_gate` holds both back until the snapshot of a spawned actor is stored.
 //! - `end_observer` reports the end of the actor itself.
 
 pub(crate) mod delivery;
 pub(crate) mod dispatch;
 pub(crate) mod end_observer;
+pub(crate) mod held_answer;
 pub(crate) mod lease;
 pub(crate) mod metrics;
 pub(crate) mod pausing;
 pub(crate) mod receipt;
+pub(crate) mod snapshot_gate;
 pub(crate) mod spans;
 pub(crate) mod status;
 pub(crate) mod turns;

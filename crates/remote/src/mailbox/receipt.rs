@@ -11,6 +11,7 @@ use starling_codec::{EncodeError, Names};
 use crate::deadlock::graph::Origin;
 use crate::flow::send_queue::SendQueue;
 use crate::mailbox::metrics::Sample;
+use crate::mailbox::snapshot_gate::SnapshotGate;
 use crate::mailbox::status::HostedStatus;
 use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, ToSender};
 
@@ -67,6 +68,25 @@ impl Receipt {
             flow.handled();
         }
     }
+
+    /// The first half of [`handled`](Receipt::handled), on the actor's thread.
+    pub(crate) fn finish_handler(&self, sample: Option<Sample>) {
+        if let Some(status) = self.status() {
+            status.stats.finish(sample);
+        }
+    }
+
+    /// The second half of [`handled`](Receipt::handled), on any thread.
+    pub(crate) fn settle(mut self) {
+        if let Some(flow) = self.0.take() {
+            flow.handled();
+        }
+    }
+
+    /// The gate at which the outcome of the message must wait for a snapshot, if there is one.
+    pub(crate) fn holding_gate(&self) -> Option<Arc<SnapshotGate>> {
+        self.status()?.holding_gate().cloned()
+    }
 }
 
 impl Drop for Receipt {
@@ -116,14 +136,16 @@ impl Reply {
         self.receipt.as_ref()
     }
 
-    /// Sends a handler's result.
-    pub(crate) fn answer<R: Serialize + DeserializeOwned>(mut self, result: &R, sample: Option<Sample>) {
-        let names = Names::for_opt_in(self.is_by_name);
-        // A drain must wait for the encoding too.
+    /// Encodes a handler's result.
+    pub(crate) fn encode<R: Serialize + DeserializeOwned>(&self, result: &R) -> Result<Vec<u8>, EncodeError> {
         let mut payload = Vec::new();
-        let encoded = starling_codec::append(result, names, &mut payload).map(|()| payload);
+        starling_codec::append(result, Names::for_opt_in(self.is_by_name), &mut payload).map(|()| payload)
+    }
+
+    /// Takes the request out of its window, and sends its handler's result.
+    pub(crate) fn settle(mut self, encoded: Result<Vec<u8>, EncodeError>) {
         if let Some(receipt) = self.receipt.take() {
-            receipt.handled(sample);
+            receipt.settle();
         }
         self.send_encoded(encoded);
     }

@@ -9,6 +9,7 @@ use starling_core::ids::NodeId;
 use crate::deadlock::caller::ActorTask;
 use crate::mailbox::lease::NameLease;
 use crate::mailbox::metrics::HandlerStats;
+use crate::mailbox::snapshot_gate::SnapshotGate;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::ActorId;
 
@@ -36,6 +37,8 @@ pub(crate) struct HostedStatus {
     pub(crate) actor_task: ActorTask,
     /// The number of running handlers whose messages no longer count in a window.
     pub(crate) released: AtomicU64,
+    /// Set before the first message, if the actor has snapshots.
+    pub(crate) snapshot_gate: OnceLock<Arc<SnapshotGate>>,
     end_reason: OnceLock<EndReason>,
 }
 
@@ -62,9 +65,19 @@ impl HostedStatus {
         self.end_reason.get()
     }
 
+    /// The gate at which the actor's answers wait for a snapshot, if they do.
+    pub(crate) fn holding_gate(&self) -> Option<&Arc<SnapshotGate>> {
+        self.snapshot_gate.get().filter(|gate| gate.holds_answers())
+    }
+
+    /// The reason why the actor's state could not be stored, if that has ended it.
+    pub(crate) fn storage_problem(&self) -> Option<&str> {
+        self.snapshot_gate.get()?.problem()
+    }
+
     /// Returns whether the requests whose handlers have not started go to the name's next holder.
     pub(crate) fn returns_requests(&self) -> bool {
         let has_panicked = matches!(self.end_reason.get(), Some(EndReason::Panicked { .. }));
-        self.is_spawned && has_panicked || self.is_cut.load(Ordering::Acquire)
+        self.is_spawned && (has_panicked || self.storage_problem().is_some()) || self.is_cut.load(Ordering::Acquire)
     }
 }

@@ -3,7 +3,7 @@
 use std::any::type_name;
 
 use actix::{Actor, Addr, Context};
-use starling_core::directory::Holder;
+use starling_core::directory::{Holder, KEEPS_NAME};
 
 use crate::actors::Actors;
 use crate::addr::RemoteAddr;
@@ -11,12 +11,23 @@ use crate::error::{RegisterError, RemoteError};
 use crate::group::Group;
 
 impl Actors {
-    /// The address of the actor that holds a name.
+    /// The address of the actor that holds a name. A permanently failed actor with a snapshot still holds its name, and
+    /// calls to it fail with [`RemoteError::GivenUp`] until it is restored.
     ///
     /// # Errors
     /// [`RemoteError::NotHeld`] if no actor holds the name; [`RemoteError::WrongActor`] if the holder has another type.
     pub async fn lookup<A: Actor>(&self, name: impl Into<String>) -> Result<RemoteAddr<A>, RemoteError> {
-        let name = name.into();
+        match self.lookup_running(name.into()).await {
+            // The address leads to no actor, so each call looks the name up again.
+            Err(RemoteError::GivenUp { name, problem }) if problem.ends_with(KEEPS_NAME) => {
+                Ok(RemoteAddr::new(self, Some(name), self.node(), 0))
+            }
+            found => found,
+        }
+    }
+
+    /// As [`lookup`](Actors::lookup), but fails for every actor that was given up.
+    pub(crate) async fn lookup_running<A: Actor>(&self, name: String) -> Result<RemoteAddr<A>, RemoteError> {
         let holder = self.find(&name).await?;
         let expected = type_name::<A>();
         if holder.type_name != expected {

@@ -49,7 +49,7 @@ impl Actors {
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
         let mut has_lost = false;
         loop {
-            match self.lookup::<A>(name.clone()).await {
+            match self.lookup_running::<A>(name.clone()).await {
                 Ok(addr) if self.has_ended_here(&addr) => {}
                 Err(RemoteError::NotHeld { .. }) => {}
                 found => return Ok(found?.on_demand()),

@@ -23,7 +23,7 @@ pub enum Ended {
 pub enum EndReason {
     /// The actor has stopped itself, or a spawned actor was stopped on request.
     Stopped,
-    /// The actor has panicked.
+    /// The actor has panicked, or the state of a spawned actor cannot be stored.
     Panicked {
         /// The start of the panic's message. Unless it is spawned or was started by `start_actor_on`, an actor has one
         /// only if it panicked in the call of a remote message's handler, and not in a future or a timer.

@@ -154,7 +154,7 @@ pub(crate) enum NoReply {
     UnknownMessage { known: Vec<u32> },
     /// The message could not be decoded.
     Decode(String),
-    /// The answer could not be encoded.
+    /// The answer could not be encoded. After the prefix `STATE_NOT_STORED`, the actor's state could not.
     Encode(String),
     /// The answer is larger than [`MESSAGE_BYTES_MAX`].
     TooLarge { size: u64 },

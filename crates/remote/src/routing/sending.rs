@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use starling_codec::Names;
 use starling_context::Trace;
+use starling_core::directory::STATE_NOT_STORED;
 use tokio::sync::{TryAcquireError, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
@@ -202,10 +203,14 @@ impl Address {
                 place.note_sent();
                 let actors = self.actors()?;
                 let _wait = actors.waits().note_wait((actors.node(), hosted.id), WaitKind::Answer);
+                let status = hosted.is_spawned().then(|| hosted.status.clone());
                 drop(hosted);
                 reply_rx.await.map_err(|_| {
                     *message = return_rx.and_then(|mut return_rx| return_rx.try_recv().ok());
-                    self.stopped_error()
+                    match status.as_ref().and_then(|status| status.storage_problem()) {
+                        Some(problem) if message.is_none() => self.not_stored_error(problem),
+                        _ => self.stopped_error(),
+                    }
                 })
             }
             Route::Remote(target) => {
@@ -254,9 +259,16 @@ impl Address {
             Err(NoReply::Stopped | NoReply::NoActor) => Err(self.stopped_error()),
             Err(NoReply::UnknownMessage { known }) => Err(self.unknown_message_error::<M>(known)),
             Err(NoReply::Decode(message)) => Err(decode_error(message)),
+            Err(NoReply::Encode(message)) if let Some(problem) = message.strip_prefix(STATE_NOT_STORED) => {
+                Err(self.not_stored_error(problem))
+            }
             Err(NoReply::Encode(message)) => Err(RemoteError::Encode { type_name: type_name::<M::Result>(), message }),
             Err(NoReply::TooLarge { size }) => Err(RemoteError::TooLarge { size, max: MESSAGE_BYTES_MAX as u64 }),
         }
+    }
+
+    fn not_stored_error(&self, problem: &str) -> RemoteError {
+        RemoteError::NotStored { actor: self.label(), problem: problem.to_owned() }
     }
 
     fn unknown_message_error<M: RemoteMessage>(&self, known: Vec<u32>) -> RemoteError {

@@ -58,7 +58,7 @@ impl HostedCluster {
         let settings = DaskSettings::load(None)?;
         let config = settings.node_config(config);
         let dashboard = dashboard.plan(&ConfigFile::default(), &config)?;
-        let scheduler = Node::start_with(config, settings.mesh_options()).await?;
+        let scheduler = Node::start_with(config, settings.mesh_options().in_memory()).await?;
         let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_quietly(&scheduler).await);
         let addrs = scheduler.listen_addrs();
         let published_secret = PublishedSecret::publish(&secret, &addrs)
