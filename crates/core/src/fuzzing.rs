@@ -343,8 +343,10 @@ decoder!(
         let spec = ActorSpec { name: name.clone(), id: 1, type_name, args: Bytes::new(), placement, restart };
         let incarnation = directory::Incarnation { term: Term(1), number: 1 };
         [
+            FromNode::AnnounceLease { is_valid: false },
             FromNode::Introduce(info),
             FromNode::Names { names: Vec::new(), is_last: true },
+            FromNode::RenewLease(directory::Renewal { number: 1, sent_at_us: 0 }),
             FromNode::Ask { ask: 0, question: directory::Ask::Spawn(Arc::new(spec)) },
             FromNode::Started { name: name.clone(), incarnation, outcome: Ok(1) },
             FromNode::Ended { name, incarnation, end: directory::End::Panicked },

@@ -5,6 +5,7 @@
 #[cfg(feature = "entities")]
 mod entities;
 mod isolation;
+mod leases;
 mod paused_time;
 mod program;
 mod restarts;

@@ -8,6 +8,9 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod leases;
+mod stopping;
+
 fn node(number: u8) -> NodeId {
     NodeId([number; 32])
 }
@@ -37,6 +40,13 @@ struct NodeModel {
     actors: u64,
     /// True if the node does not report the end of a stopped actor by itself.
     is_slow_to_drain: bool,
+    /// True for a node of protocol 15.
+    is_unleased: bool,
+    lease_ends_at: Time,
+    /// The spawned actors that have started since the last renewal.
+    unconfirmed: BTreeSet<String>,
+    /// The number of actors that were told to stop without a drain.
+    dropped_backlogs: usize,
 }
 
 impl Env {
@@ -79,9 +89,14 @@ impl Env {
                 if let Some(node) = self.nodes.values_mut().find(|node| node.link == Some(link)) {
                     match message {
                         ToNode::Answer { ask, answer } => drop(self.answers.insert(ask, answer)),
-                        ToNode::Confirmed | ToNode::LeaseGranted(_) => {}
+                        ToNode::Confirmed => {}
+                        ToNode::LeaseGranted(renewal) => {
+                            node.lease_ends_at = Time(renewal.sent_at_us + LEASE_US);
+                            node.unconfirmed.clear();
+                        }
                         ToNode::Start { spec, incarnation } => node.starting.push((spec, incarnation)),
                         ToNode::Stop { name, actor, is_over } => {
+                            node.dropped_backlogs += usize::from(!is_over);
                             let stopped = node
                                 .held_names
                                 .extract_if(.., |_, held| held.name == name && held.actor == actor)
@@ -126,10 +141,20 @@ impl Env {
         // The directory orders unfinished actors again if it still wants them.
         model.starting.clear();
         let names = model.held_names.values().cloned().collect();
+        let is_valid = self.now < model.lease_ends_at;
+        let announcement = (!model.is_unleased).then_some(FromNode::AnnounceLease { is_valid });
         self.event(Event::Linked { link, node: node(number) });
+        announcement.into_iter().for_each(|announcement| self.from(number, announcement));
         let info = NodeInfo { name: format!("n{number}"), can_host: true, types: vec!["Counter".to_owned()] };
         self.from(number, FromNode::Introduce(info));
         self.from(number, FromNode::Names { names, is_last: true });
+        self.renew(number);
+    }
+
+    fn renew(&mut self, number: u8) {
+        if !self.nodes[&number].is_unleased {
+            self.from(number, FromNode::RenewLease(Renewal { number: 1, sent_at_us: self.now.0 }));
+        }
     }
 
     fn unlink(&mut self, number: u8) {
@@ -138,9 +163,10 @@ impl Env {
         }
     }
 
+    /// Makes a node stop its actors and leave.
     fn down(&mut self, number: u8) {
         self.nodes.insert(number, NodeModel::default());
-        self.event(Event::NodeDown { node: node(number) });
+        self.event(Event::NodeLeft { node: node(number) });
     }
 
     fn from(&mut self, number: u8, message: FromNode) {
@@ -187,9 +213,11 @@ impl Env {
             };
             started.push((spec.name.clone(), incarnation, model.actors));
             model.held_names.insert(spec.name.clone(), held_name);
+            model.unconfirmed.insert(spec.name.clone());
         }
         for (name, incarnation, actor) in started {
             self.from(number, FromNode::Started { name, incarnation, outcome: Ok(actor) });
+            self.renew(number);
         }
     }
 
@@ -264,7 +292,7 @@ fn node_keeps_its_names_only_for_the_grace_period() {
     assert_eq!(env.claim(1, "a"), Some(Answer::Done));
     env.link(0);
     assert_eq!(env.holders("a"), [1]);
-    // A node that is down loses its names immediately.
+    // A node that has left loses its names immediately.
     env.down(1);
     assert_eq!(env.claim(0, "a"), Some(Answer::Done));
 }
@@ -282,7 +310,7 @@ fn new_directory_waits_for_node_reports() {
     env.directory = Directory::new(Term(3), env.now, [node(0), node(1)]);
     env.link(1);
     assert_eq!(env.claim(1, "a"), None);
-    env.advance_time(RECOVERY_US);
+    env.advance_time(GRACE_US);
     assert_eq!(env.answers.values().last(), Some(&Answer::Done));
     env.nodes.get_mut(&1).unwrap().held_names.insert(
         "a".to_owned(),
@@ -683,10 +711,10 @@ fn recovery_lasts_while_a_report_makes_progress() {
 fn a_report_without_new_names_does_not_prolong_the_recovery() {
     let mut directory = linked_directory(&[node(0)]);
     receive(&mut directory, 0, 0, report(0..1, false));
-    receive(&mut directory, 0, 1, claim_of("free"));
+    receive(&mut directory, 0, 1, FromNode::Ask { ask: 0, question: Ask::Find("free".to_owned()) });
 
     let messages = receive(&mut directory, RECOVERY_US, 0, report(0..1, false));
-    assert_eq!(messages, [ToNode::Answer { ask: 0, answer: Answer::Done }]);
+    assert_eq!(messages, [ToNode::Answer { ask: 0, answer: Answer::Held(None) }]);
 }
 
 #[test]
