@@ -5,6 +5,7 @@ mod allocations;
 mod builds;
 mod cancel_and_explain;
 mod capabilities;
+mod client_builds;
 mod devices;
 mod env;
 mod exchanges;
