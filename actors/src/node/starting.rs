@@ -326,10 +326,7 @@ impl Startup {
         // This comes before joining, because other nodes may open links immediately.
         self.accept_links(events, &node_client, &snapshots);
         let founding = self.start_founding(&stop);
-        tokio::select! {
-            joined = self.join_cluster() => joined?,
-            weakness = node_secret::wait_for_refusal(stop.subscribe()) => return Err(weakness.into()),
-        }
+        self.join_unless_secret_is_weak(&stop).await?;
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
             let (worker, retirement) = self.start_worker(&node_client, served_store, &departure)?;
             let first_link = self.register_worker(&worker).await?;
@@ -551,11 +548,25 @@ impl Startup {
         false
     }
 
+    /// Runs [`Startup::join_cluster`], but fails instead of bootstrapping a cluster with a weak secret.
+    async fn join_unless_secret_is_weak(&mut self, stop: &watch::Sender<Option<Stopped>>) -> Result<(), NodeError> {
+        let is_first_node = self.config.join.is_empty() && !self.had_peers && !self.has_resumed;
+        let weakness = match node_secret::check_for_bootstrap(self.config.secret.as_ref()) {
+            Err(weakness) if is_first_node => weakness,
+            // Nodes that bootstrap together learn only later whether their cluster is new.
+            _ => tokio::select! {
+                joined = self.join_cluster() => return joined,
+                weakness = node_secret::wait_for_refusal(stop.subscribe()) => weakness,
+            },
+        };
+        if let Some(member) = &self.quorum_member {
+            member.quorum.clone().shutdown().await;
+        }
+        Err(weakness.into())
+    }
+
     /// Joins the mesh, unless the node already has. A node that can lead then bootstraps a cluster or awaits a leader.
     async fn join_cluster(&mut self) -> Result<(), NodeError> {
-        if self.config.join.is_empty() && !self.had_peers && !self.has_resumed {
-            node_secret::check_for_bootstrap(self.config.secret.as_ref())?;
-        }
         if self.joined.is_none() && !self.resumes_vote {
             let needs_others = |member: &QuorumMember| member.quorum.is_new() && !self.options.bootstraps_together;
             self.joined = if self.quorum_member.as_ref().is_none_or(needs_others) {
