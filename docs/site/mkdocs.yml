@@ -95,6 +95,7 @@ nav:
   - Clusters:
       - cluster.md
       - tickets.md
+      - backup.md
       - security.md
       - deployment.md
       - ansible.md

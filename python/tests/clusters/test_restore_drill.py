@@ -1,4 +1,4 @@
-"""The drill of `docs/operating-entities.md`: a cluster from a backup, which is left running beside its original."""
+"""The drill of `docs/backup.md`: a cluster from a backup, which is left running beside its original."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ def drill(nodes: Nodes, tmp_path: Path) -> Iterator[Nodes]:
     # A cluster that has stored nothing would just join the other.
     with nodes.client() as client:
         client.publish_dataset(orders=[1, 2])
-    output = nodes.run("entities", "backup", str(backup))
+    output = nodes.run("backup", str(backup))
     assert backup.exists(), output
-    restore = [nodes.program, "entities", "restore", str(backup), "--data-dir", str(drill.folder / "data")]
+    restore = [nodes.program, "restore", str(backup), "--data-dir", str(drill.folder / "data")]
     subprocess.run(restore, check=True, capture_output=True, timeout=TIMEOUT_SECONDS)
     try:
         yield drill
