@@ -259,7 +259,7 @@ impl Address {
             Err(NoReply::Stopped | NoReply::NoActor) => Err(self.stopped_error()),
             Err(NoReply::UnknownMessage { known }) => Err(self.unknown_message_error::<M>(known)),
             Err(NoReply::Decode(message)) => Err(decode_error(message)),
-            Err(NoReply::Encode(message)) if let Some(problem) = message.strip_prefix(STATE_NOT_STORED) => {
+            Err(NoReply::Encode(ref message)) if let Some(problem) = message.strip_prefix(STATE_NOT_STORED) => {
                 Err(self.not_stored_error(problem))
             }
             Err(NoReply::Encode(message)) => Err(RemoteError::Encode { type_name: type_name::<M::Result>(), message }),
