@@ -21,7 +21,7 @@ use starling_core::protocol::V16;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::{Quorum, configs};
-use crate::raft::{AppendRequest, Metrics, Vote, VoteRequest};
+use crate::raft::{AppendRequest, LogId, Metrics, Vote, VoteRequest};
 use crate::shared::QuorumShared;
 use crate::wire::{QuorumAnswer, QuorumRefusal, QuorumRequest};
 
@@ -150,8 +150,9 @@ impl QuorumShared {
     /// A leader of the candidate's term or a later one has a greater vote, so its lease stays.
     pub(crate) async fn release_leases_for(&self, request: &VoteRequest) -> Result<(), QuorumRefusal> {
         if request.last_log_id >= self.store.last() && self.rpc.lease.admit_successor(request.vote.leader_id.term) {
-            let adoption =
-                AppendRequest { vote: request.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            // No log has this entry, so openraft adopts the vote, reports a conflict, and leaves the log alone.
+            let prev_log_id = Some(LogId { index: u64::MAX, ..LogId::default() });
+            let adoption = AppendRequest { vote: request.vote, prev_log_id, entries: Vec::new(), leader_commit: None };
             self.raft.append_entries(adoption).await.map_err(|_| QuorumRefusal::Stopped)?;
         }
         Ok(())
