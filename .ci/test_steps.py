@@ -129,7 +129,7 @@ def test_what_runs_only_in_the_base_does_not_depend_on_features():
     """See the profile `full` in `.config/nextest.toml`."""
     modules = "|".join(re.findall(r"test\(/\^\((.*)\)::/\)\)\n", (ROOT / ".config/nextest.toml").read_text()))
     paths = git("ls-files", "starling/tests", "crates/bag/src").split()
-    omitted = [path for path in paths if re.search(rf"/({modules}|embedding|processes)(/|\.rs)", path)]
+    omitted = [path for path in paths if re.search(rf"/({modules}|embedding|processes|soak)(/|\.rs)", path)]
     assert "starling/tests/clusters/snapshots.rs" in omitted
     assert git("grep", "-l", "feature =", *omitted) == ""
     assert not re.search(rf"mod ({modules});", git("grep", "-A1", "feature =", *paths))

@@ -8,6 +8,7 @@ mod common;
 mod crashes;
 mod operations;
 mod privacy;
+mod order;
 mod program;
 mod topics;
 mod traces;

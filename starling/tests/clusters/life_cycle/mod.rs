@@ -4,4 +4,6 @@ mod bounds;
 mod draining;
 mod failures;
 mod names;
+mod order;
+mod system;
 mod till;

@@ -43,7 +43,7 @@ impl Probe {
         PROBES.lock().unwrap().entry(name.to_owned()).or_insert_with(|| Arc::new(new())).clone()
     }
 
-    async fn hold(self: Arc<Probe>) {
+    pub(super) async fn hold(self: Arc<Probe>) {
         self.held.fetch_add(1, SeqCst);
         self.gate.acquire().await.unwrap().forget();
     }
