@@ -216,6 +216,8 @@ impl Cluster {
     /// that were given up. Its queued and running handlers finish first, within their node's `drain_timeout`. Then the
     /// name is free, and the call returns. A handler of the actor itself does not wait for that.
     ///
+    /// The call outlasts a change of the leader, and never stops an actor that is spawned under the name later.
+    ///
     /// # Errors
     /// [`ActorsError::Refused`] if no spawned actor has this name. [`ActorsError::NotKnown`] if there is no scheduler,
     /// or no answer.
