@@ -34,7 +34,12 @@ fn double(number: u64) -> u64 {
 async fn start(role: NodeRole, first: Option<&Node>) -> Node {
     let listen = vec![parse_addr("127.0.0.1:0").unwrap()];
     let join = first.map(Node::listen_addrs).unwrap_or_default();
-    Node::start_with(NodeConfig { listen, join, nthreads: 1, ..NodeConfig::new(role) }, MeshOptions::default().insecure()).await.unwrap()
+    Node::start_with(
+        NodeConfig { listen, join, nthreads: 1, ..NodeConfig::new(role) },
+        MeshOptions::default().insecure(),
+    )
+    .await
+    .unwrap()
 }
 
 async fn compute(node: &Node) {

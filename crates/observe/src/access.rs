@@ -255,10 +255,7 @@ mod tests {
         let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
         let cookie = access(Some(&secret())).cookie(&headers).unwrap();
         let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
-        assert_eq!(
-            authorize(&[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
-            AccessDecision::Allowed
-        );
+        assert_eq!(authorize(&[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]), AccessDecision::Allowed);
     }
 
     #[test]

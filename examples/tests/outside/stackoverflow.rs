@@ -223,7 +223,10 @@ async fn a_joined_cluster_does_not_need_the_conversion_tasks() {
     std::fs::write(&clean_csv, csv(&posts, "\n", |_, text| clean(text))).unwrap();
     std::fs::write(&dump, dump_xml(&posts)).unwrap();
     let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
-    let node = Node::start_with(NodeConfig { listen, ..NodeConfig::new(NodeRole::Auto) }, MeshOptions::default().insecure()).await.unwrap();
+    let node =
+        Node::start_with(NodeConfig { listen, ..NodeConfig::new(NodeRole::Auto) }, MeshOptions::default().insecure())
+            .await
+            .unwrap();
     let addr = node.listen_addrs()[0].to_string();
     let joined = |input: &Path| facts(home.path(), input.to_str().unwrap(), &["--join", &addr, "--insecure"]);
     let (expected, actual) = tokio::task::block_in_place(|| (joined(&clean_csv), joined(&dump)));

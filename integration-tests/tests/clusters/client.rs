@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use starling::{
-    Buffer, ClientError, Cluster, ConnectOptions, FailureCause, Future, FutureStatus, LocalOptions, MeshOptions, Node, NodeConfig,
-    NodeRole, ScatterOptions, Scope, as_completed, mesh, task, wait,
+    Buffer, ClientError, Cluster, ConnectOptions, FailureCause, Future, FutureStatus, LocalOptions, MeshOptions, Node,
+    NodeConfig, NodeRole, ScatterOptions, Scope, as_completed, mesh, task, wait,
 };
 use starling_integration_tests::processes::eventually;
 use starling_integration_tests::tasks;
@@ -325,10 +325,18 @@ async fn restart_releases_all_client_state_and_keeps_the_cluster_usable() {
 async fn start_insecure_nodes() -> Vec<Node> {
     let loopback = vec![mesh::parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
     let config = |role| NodeConfig { listen: loopback.clone(), nthreads: 1, ..NodeConfig::new(role) };
-    let mut nodes = vec![Node::start_with(config(NodeRole::Scheduler), MeshOptions::default().insecure()).await.unwrap()];
+    let mut nodes =
+        vec![Node::start_with(config(NodeRole::Scheduler), MeshOptions::default().insecure()).await.unwrap()];
     let join = nodes[0].listen_addrs();
     for _ in 0..2 {
-        nodes.push(Node::start_with(NodeConfig { join: join.clone(), ..config(NodeRole::Worker) }, MeshOptions::default().insecure()).await.unwrap());
+        nodes.push(
+            Node::start_with(
+                NodeConfig { join: join.clone(), ..config(NodeRole::Worker) },
+                MeshOptions::default().insecure(),
+            )
+            .await
+            .unwrap(),
+        );
     }
     nodes
 }

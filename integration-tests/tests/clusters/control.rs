@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use starling::inspect::{ObstacleKind, TaskId, Why};
 use starling::{
-    ClientError, Cluster, ConnectOptions, FailureCause, Future, LocalOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped, mesh,
+    ClientError, Cluster, ConnectOptions, FailureCause, Future, LocalOptions, MeshOptions, Node, NodeConfig, NodeRole,
+    Stopped, mesh,
 };
 use starling_integration_tests::tasks;
 
@@ -168,7 +169,9 @@ async fn start_insecure_nodes() -> (Node, Node) {
     let config = |role| NodeConfig { listen: loopback.clone(), nthreads: 1, ..NodeConfig::new(role) };
     let scheduler = Node::start_with(config(NodeRole::Scheduler), MeshOptions::default().insecure()).await.unwrap();
     let join = scheduler.listen_addrs();
-    let worker = Node::start_with(NodeConfig { join, ..config(NodeRole::Worker) }, MeshOptions::default().insecure()).await.unwrap();
+    let worker = Node::start_with(NodeConfig { join, ..config(NodeRole::Worker) }, MeshOptions::default().insecure())
+        .await
+        .unwrap();
     (scheduler, worker)
 }
 

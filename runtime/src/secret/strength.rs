@@ -59,7 +59,8 @@ mod tests {
     #[test]
     fn a_repeated_unit_is_weak() {
         let incomplete = "password1".repeat(3) + "passw";
-        for text in ["x".repeat(40), "changeme".repeat(4), "0123456789abcdef".repeat(2), "пароль".repeat(6), incomplete] {
+        for text in ["x".repeat(40), "changeme".repeat(4), "0123456789abcdef".repeat(2), "пароль".repeat(6), incomplete]
+        {
             assert_eq!(check(&text), Err(WeakSecret::Repetition), "{text}");
         }
     }

@@ -46,7 +46,8 @@ async fn nodes_that_bootstrap_together_refuse_a_weak_secret() {
     let free_addr = || parse_addr(&format!("127.0.0.1:{}", starling_testing::reserve_port())).unwrap();
     let addrs = [free_addr(), free_addr()];
     let run = async |addr: &Multiaddr| {
-        let config = NodeConfig { listen: vec![addr.clone()], join: addrs.to_vec(), ..config(NodeRole::Scheduler, &weak) };
+        let config =
+            NodeConfig { listen: vec![addr.clone()], join: addrs.to_vec(), ..config(NodeRole::Scheduler, &weak) };
         match Node::start_with(config, MeshOptions::default().bootstrap_together()).await {
             Ok(node) => assert_eq!(node.stopped().await, Stopped::WeakSecret(WeakSecret::Repetition)),
             Err(error) => assert!(matches!(error, NodeError::WeakSecret(_)), "{error}"),
