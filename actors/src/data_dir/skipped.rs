@@ -38,7 +38,8 @@ impl DataDir {
         let skipped = skipped.into_iter().find(|stored| !stored.is_in_use() && may_hold_work(&stored.path))?;
 
         let host = machine::name();
-        let is_free = |path: &PathBuf| !has_state(path) && (machine::owner(path).is_none() || machine::owner(path) == host);
+        let is_free =
+            |path: &PathBuf| !has_state(path) && (machine::owner(path).is_none() || machine::owner(path) == host);
         let new_path = self.usable_candidates(Some(&label), None, false).into_iter().find(is_free)?;
         let other_host = skipped.host().filter(|owner| Some(owner) != host.as_ref());
         Some(SkippedDirectory { path: skipped.path.clone(), other_host, new_path })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use common::storage::MemoryStorage;
 use common::{Net, config, id, jobs_entry, rank};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use starling_core::ids::{JobId, Term};
 use starling_quorum::{MemoryDisk, ProposeError, QuorumConfig, RaftTimeouts, Rank};
 use tokio::time::{Instant, sleep};
@@ -107,7 +107,7 @@ async fn the_only_voter_stops_leading_before_its_successor_begins() {
     net.node(1).bootstrap().await.unwrap();
     net.announce_candidates();
     net.wait_for_view(2, |view| view.leader.is_some()).await;
-    net.node(1).create_table().await.unwrap();
+    net.node(1).create_table(Term(1)).await.unwrap();
     net.wait_for_view(1, |view| view.has_table).await;
     let transfer = async {
         assert!(net.node(1).hand_over(Duration::from_secs(20)).await);
