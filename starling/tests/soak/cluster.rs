@@ -9,7 +9,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use starling::ClusterSecret;
-use starling_testing::ports::reserve_port;
+use starling_testing::reserve_port;
 use tempfile::TempDir;
 
 use crate::history::History;
