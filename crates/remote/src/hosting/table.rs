@@ -260,6 +260,10 @@ impl ActorTable {
                 continue;
             }
             tracing::debug!(actor = hosted.type_name, "a hosted actor has ended");
+            // The actor needs its lease until its last answers are stored. Its spawner removes it then.
+            if hosted.status.snapshot_gate.get().is_some() {
+                continue;
+            }
             self.remove(hosted.id);
             if !hosted.is_group_member && !hosted.status.is_spawned {
                 released.push((hosted.status.name.to_string(), hosted.id));
