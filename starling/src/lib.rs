@@ -214,7 +214,7 @@ pub use starling_runtime::task::{
     AsCompleted, Call, ClientError, Delayed, DrawError, Future, FutureStatus, Graph, GraphClient, JsonCallError,
     JsonResultError, Key, TaskDef, Wait, Waited, as_completed, delayed, key, wait,
 };
-pub use starling_runtime::value::{Buffer, Data, Value};
+pub use starling_runtime::value::{Buffer, Data, TaskOutput, Value};
 
 /// The hook that makes a request one trace across nodes, for libraries such as `tracing-opentelemetry`.
 pub mod trace {

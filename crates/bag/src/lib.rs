@@ -83,6 +83,7 @@ mod closures;
 mod combine;
 // Not `csv`, which `use starling::bag::*` would bring into conflict with the crate of that name.
 pub mod csv_files;
+mod equal_keys;
 mod error;
 mod json;
 #[cfg(test)]
@@ -137,7 +138,8 @@ use starling_client::{Cluster, Retries};
 use starling_core::failure::FailureCause;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{
-    BlockBuilder, Buckets, FnRef, Param, Ref, StoredRecord, TaskClosure, TaskFn, decode, format_csv_error, row_fields,
+    BlockBuilder, Buckets, FnRef, KeyEquality, Param, Ref, StoredRecord, TaskClosure, TaskFn, decode, format_csv_error,
+    row_fields,
 };
 use starling_runtime::value::{CodecError, Data};
 
@@ -152,10 +154,13 @@ use starling_files::csv_parse::NOT_UTF8;
 ///
 /// # Comparing keys
 ///
-/// `foldby`, `frequencies`, `distinct` and `join` compare keys by their encoding, so equal keys must have equal
-/// encodings on every node. A key is therefore `Eq + Hash`. This rules out floats, `HashMap`s and `HashSet`s, whose
-/// equal values may have several encodings. Map floats to `to_bits` or to an ordered type, and maps and sets to
-/// `BTreeMap`s and `BTreeSet`s. An `Eq` of your own has no effect if it treats different encodings as equal.
+/// Groupings and joins compare keys by their `Eq` and `Hash`, and keep one of several equal keys. This rules out floats,
+/// `HashMap`s and `HashSet`s. Map floats to `to_bits` or to an ordered type, and maps and sets to `BTreeMap`s and
+/// `BTreeSet`s. A key's `Hash` must be the same on every node, so it must not depend on an address.
+///
+/// Numbers, strings, and tuples and lists of these are the fastest keys, since they need not be decoded. Workers learn
+/// other types from closures. If no `map` or `filter` before `distinct` or `frequencies` has the type of the items, the
+/// client fetches the distinct items to compare them.
 ///
 /// ```no_run
 /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -402,7 +407,7 @@ impl<T: Data> Bag<T> {
     }
 
     /// [Folds](Bag::fold) the items of each key. The order of the keys is not specified, but the same each time. Keys
-    /// are [compared](#comparing-keys) by their encoding.
+    /// are [compared](#comparing-keys) by their `Eq`.
     pub fn foldby<U, K, S, P, Q>(
         self,
         key: TaskFn<(Ref<U>,), K>,
@@ -427,22 +432,24 @@ impl<T: Data> Bag<T> {
     }
 
     /// The distinct items, each with the number of times that it occurs. Items are [compared](#comparing-keys) by their
-    /// encoding.
+    /// `Eq`.
     pub fn frequencies(self) -> Bag<(T, u64)>
     where
         T: Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.with_source(Ok(BagSource::Aggregate { input, group: Grouping::Frequencies, parts }))
+        let group = Grouping::Frequencies(KeyEquality::of::<T>());
+        self.with_source(Ok(BagSource::Aggregate { input, group, parts }))
     }
 
-    /// The distinct items, [compared](#comparing-keys) by their encoding.
+    /// The distinct items, [compared](#comparing-keys) by their `Eq`.
     pub fn distinct(self) -> Bag<T>
     where
         T: Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.with_source(Ok(BagSource::Aggregate { input, group: Grouping::Distinct, parts }))
+        let group = Grouping::Distinct(KeyEquality::of::<T>());
+        self.with_source(Ok(BagSource::Aggregate { input, group, parts }))
     }
 
     /// All items, in order.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use starling_runtime::task::Future;
-use starling_runtime::task::items::{Buckets, FnRef, ItemBlock};
+use starling_runtime::task::items::{Buckets, FnRef, ItemBlock, KeyEquality};
 use starling_runtime::value::Value;
 
 use super::pluck::Pluck;
@@ -96,8 +96,8 @@ pub(crate) enum Repartition {
 #[allow(clippy::large_enum_variant)]
 pub(crate) enum Grouping {
     FoldBy { key: FnRef, zero: Vec<u8>, op: FnRef, combine: FnRef },
-    Frequencies,
-    Distinct,
+    Frequencies(KeyEquality),
+    Distinct(KeyEquality),
     DistinctBy { key: FnRef },
 }
 

@@ -29,7 +29,7 @@ impl<T> Bag<T> {
 
 impl<T: Data> Bag<T> {
     /// Pairs each item with each item of `other` that has the same key. The order of the pairs is not specified. Keys
-    /// are [compared](#comparing-keys) by their encoding.
+    /// are [compared](#comparing-keys) by their `Eq`.
     pub fn join<B, U, V, K>(
         self,
         other: Bag<B>,
@@ -60,7 +60,7 @@ impl<T: Data> Bag<T> {
     }
 
     /// Keeps the first item of each key. The order of the items is not specified, but the same each time. Keys are
-    /// [compared](#comparing-keys) by their encoding. Executes like [`distinct`](Bag::distinct).
+    /// [compared](#comparing-keys) by their `Eq`. Executes like [`distinct`](Bag::distinct).
     pub fn distinct_by<U, K>(self, key: TaskFn<(Ref<U>,), K>) -> Bag<T>
     where
         U: ToOwned<Owned = T> + ?Sized + 'static,
@@ -75,7 +75,7 @@ impl<T: Data> Bag<T> {
     }
 
     /// Groups the items by key, in their order. The order of the keys is not specified, but the same each time. Keys
-    /// are [compared](#comparing-keys) by their encoding.
+    /// are [compared](#comparing-keys) by their `Eq`.
     ///
     /// This is a full hash shuffle, with one task per output partition. There are as many output partitions as input
     /// partitions, up to 1,024, and at least one per cluster thread; [`parts`](Bag::parts) overrides the number. Each

@@ -19,6 +19,7 @@ use super::stage::{merge_call, program, stage_call, value_call};
 use crate::closures::ClosureDescription;
 use crate::combine::tasks::{pick, unkeyed};
 use crate::csv_files::ScanResult;
+use crate::equal_keys::KeyComparison;
 
 /// The default fan-in of a tree reduction.
 const FAN_IN: usize = 8;
@@ -284,25 +285,31 @@ impl<'a> BagRun<'a> {
         group: &Grouping,
         parts: u32,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
+        let comparison = KeyComparison::of(input, group);
+        // A stage splits by encoding, which would separate equal keys.
+        let buckets = if matches!(comparison, KeyComparison::OnWorkers(_)) { 1 } else { parts };
         let (end, merge) = match group {
             Grouping::FoldBy { key, zero, op, combine } => {
                 let (key, zero, op) = (key.clone(), zero.clone(), op.clone());
-                (StageEnd::FoldBy { key, zero, op, buckets: parts }, MergeSpec::FoldBy { combine: combine.clone() })
+                (StageEnd::FoldBy { key, zero, op, buckets }, MergeSpec::FoldBy { combine: combine.clone() })
             }
-            Grouping::Frequencies => {
-                (StageEnd::Frequencies { buckets: parts, counted: true }, MergeSpec::Frequencies { counted: true })
+            Grouping::Frequencies(_) => {
+                (StageEnd::Frequencies { buckets, counted: true }, MergeSpec::Frequencies { counted: true })
             }
-            Grouping::Distinct => {
-                (StageEnd::Frequencies { buckets: parts, counted: false }, MergeSpec::Frequencies { counted: false })
+            Grouping::Distinct(_) => {
+                (StageEnd::Frequencies { buckets, counted: false }, MergeSpec::Frequencies { counted: false })
             }
-            Grouping::DistinctBy { key } => (StageEnd::First { key: key.clone(), buckets: parts }, MergeSpec::First),
+            Grouping::DistinctBy { key } => (StageEnd::First { key: key.clone(), buckets }, MergeSpec::First),
         };
         let outputs = self.lower(input, &end, &PartitionSelection::All).await?;
-        let parts = self.pick_buckets(outputs, parts);
-        let merged: Vec<_> = parts
-            .into_iter()
-            .filter_map(|outputs| self.tree(outputs, |run, inputs| run.submit(merge_call(merge.clone(), inputs))))
-            .collect();
+        let merged = match comparison {
+            KeyComparison::ByEncoding => self.merge_by_encoding(outputs, &merge, parts),
+            KeyComparison::OnWorkers(equality) => self.merge_on_workers(outputs, &equality, &merge, parts),
+            KeyComparison::OnClient(equality) => {
+                let outputs = self.merge_by_encoding(outputs, &merge, parts);
+                self.merge_on_client(outputs, equality, &merge).await?
+            }
+        };
         if !matches!(group, Grouping::DistinctBy { .. }) {
             return Ok(merged);
         }
@@ -310,8 +317,14 @@ impl<'a> BagRun<'a> {
         Ok(merged.into_iter().map(|output| self.cluster.submit(unkeyed::task(output))).collect())
     }
 
+    /// Merges each of the `parts` buckets of these outputs in a tree.
+    fn merge_by_encoding(&mut self, outputs: Vec<Future<Buckets>>, spec: &MergeSpec, parts: u32) -> Vec<Future<Buckets>> {
+        let parts = self.pick_buckets(outputs, parts).into_iter();
+        parts.filter_map(|outputs| self.tree(outputs, |run, inputs| run.submit(merge_call(spec.clone(), inputs)))).collect()
+    }
+
     /// Picks each bucket of each output, and returns them by bucket.
-    fn pick_buckets(&self, outputs: Vec<Future<Buckets>>, parts: u32) -> Vec<Vec<Future<Buckets>>> {
+    pub(crate) fn pick_buckets(&self, outputs: Vec<Future<Buckets>>, parts: u32) -> Vec<Vec<Future<Buckets>>> {
         if parts <= 1 {
             return vec![outputs];
         }

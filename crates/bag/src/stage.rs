@@ -125,13 +125,16 @@ fn output(
     let buckets = sink.finish()?;
     Ok(match program.end {
         StageEnd::First { .. } => Value::live(first_per_key(&[Arc::new(buckets)])?),
-        StageEnd::Partition { .. } => {
-            let fingerprint = fingerprint_of(&buckets)?;
-            let parts = Parts::live(buckets.0.into_iter().map(|bucket| Buckets(vec![bucket])));
-            Value::live(parts.with_fingerprint(fingerprint))
-        }
+        StageEnd::Partition { .. } => into_parts(buckets)?,
         _ => Value::live(buckets),
     })
+}
+
+/// The output of a shuffle, from which each reader takes one bucket.
+pub(super) fn into_parts(buckets: Buckets) -> Result<Value, FailureCause> {
+    let fingerprint = fingerprint_of(&buckets)?;
+    let parts = Parts::live(buckets.0.into_iter().map(|bucket| Buckets(vec![bucket])));
+    Ok(Value::live(parts.with_fingerprint(fingerprint)))
 }
 
 /// The number of items in each bucket, and the keys in the first one that has any. The items are left out, because
@@ -238,8 +241,12 @@ fn end_sink(end: &StageEnd, partition: &StagePartition) -> Result<NextSink, Fail
             typed(op, (fold.fold)(&op.captures, zero.as_deref())?)
         }
         StageEnd::FoldBy { key, zero, op, buckets } => {
-            let key = (key_fns(key)?.extract)(&key.captures)?;
-            typed(op, (fold_fns(op)?.fold_by)(&op.captures, key, Some(zero), *buckets)?)
+            let mut extract = (key_fns(key)?.extract)(&key.captures)?;
+            // The items of equal keys must be folded in their order, so they cannot wait for the merge.
+            if let Some(equality) = key.resolve()?.decoded_key_equality() {
+                extract = extract.unified(*equality)?;
+            }
+            typed(op, (fold_fns(op)?.fold_by)(&op.captures, extract, Some(zero), *buckets)?)
         }
         StageEnd::Partition { key, buckets } | StageEnd::First { key, buckets } => {
             typed(key, (key_fns(key)?.partition)(&key.captures, *buckets)?)
@@ -389,7 +396,7 @@ fn csv_cause(error: CsvError) -> FailureCause {
     FailureCause::Error { message: error.to_string(), sources: source.into_iter().collect() }
 }
 
-fn merge(spec: &MergeSpec, inputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
+pub(super) fn merge(spec: &MergeSpec, inputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let mut sink: Box<dyn PairSink> = match spec {
         MergeSpec::First => return first_per_key(inputs),
         MergeSpec::Frequencies { counted } => Box::new(Frequencies::new(1, *counted)),

@@ -17,7 +17,7 @@ use starling_core::ids::JobId;
 use starling_core::share::WeightError;
 use starling_core::wire::JobSummary;
 use starling_runtime::task::{Call, ClientError, Delayed, Future, Graph, IntoCall, delayed};
-use starling_runtime::value::Data;
+use starling_runtime::value::{Data, TaskOutput};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::cluster::{Cluster as AsyncCluster, ConnectOptions, Detached};
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// As [`submit_graph`](AsyncCluster::submit_graph). Does not wait.
-    pub fn submit_graph<T>(
+    pub fn submit_graph<T: TaskOutput>(
         &self,
         graph: Graph,
         wanted: impl IntoIterator<Item = impl Into<String>>,
@@ -312,12 +312,12 @@ impl Cluster {
     }
 
     /// Submits a call as a detached job, which continues without this client.
-    pub fn submit_detached<R>(&self, call: Call<R>) -> Result<Detached<R>, BlockingError> {
+    pub fn submit_detached<R: TaskOutput>(&self, call: Call<R>) -> Result<Detached<R>, BlockingError> {
         self.run_fallible(|cluster| async move { cluster.submit_detached(call).await })
     }
 
     /// Futures of the outputs of a detached job.
-    pub fn detached<T>(&self, job: JobId) -> Result<Vec<Future<T>>, BlockingError> {
+    pub fn detached<T: TaskOutput>(&self, job: JobId) -> Result<Vec<Future<T>>, BlockingError> {
         self.run_fallible(|cluster| async move { cluster.detached(job).await })
     }
 
@@ -337,7 +337,7 @@ impl Cluster {
     }
 
     /// Publishes these outputs as a data set under a name.
-    pub fn publish<'a, T: 'a>(
+    pub fn publish<'a, T: TaskOutput + 'a>(
         &self,
         name: impl Into<String>,
         futures: impl IntoIterator<Item = &'a Future<T>>,
@@ -346,7 +346,7 @@ impl Cluster {
     }
 
     /// Futures of the outputs of a data set.
-    pub fn data_set<T>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, BlockingError> {
+    pub fn data_set<T: TaskOutput>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, BlockingError> {
         self.run_fallible(|cluster| async move { cluster.data_set(name).await })
     }
 

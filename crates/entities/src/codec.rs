@@ -3,14 +3,25 @@
 use bytes::Bytes;
 use ciborium::Value;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 pub(crate) use starling_codec::cbor::{decode, encode};
 
 /// The largest size of an encoded message or answer.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Encodes a value, and refuses one that would be read as another, by the name of its type. `known_good` is the
+/// encoding of an earlier value of the type, or empty.
+pub fn encode_checked<T: Serialize + DeserializeOwned>(value: &T, known_good: &[u8]) -> Result<Bytes, String> {
+    starling_codec::cbor::encode_checked(value, known_good)
+        .map_err(|reason| format!("a value of type {} cannot be encoded: {reason}", std::any::type_name::<T>()))
+}
+
 /// Encodes a message or an answer, and checks its size.
-pub(crate) fn encode_message<T: Serialize>(value: &T) -> Result<Bytes, String> {
-    let bytes = encode(value)?;
+pub(crate) fn encode_message<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
+    check_message_size(encode_checked(value, &[])?)
+}
+
+pub(crate) fn check_message_size(bytes: Bytes) -> Result<Bytes, String> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(format!("it has {} bytes, and the limit is {MESSAGE_BYTES_MAX}", bytes.len()));
     }

@@ -53,7 +53,7 @@ impl Invocation {
     pub(crate) fn take_change(
         &mut self,
         persistence: Option<&Persistence>,
-        encode: impl FnOnce(&Persistence) -> Result<Bytes, String>,
+        encode: impl FnOnce(&Persistence, &[u8]) -> Result<Bytes, String>,
     ) -> Result<Change, EntityError> {
         let mut state = None;
         if self.is_deleted {
@@ -61,7 +61,7 @@ impl Invocation {
             self.unknown_fields = UnknownFields::default();
             state = Some(None);
         } else if let Some(persistence) = persistence
-            && let Some(encoded) = persistence.check_change(encode(persistence), &self.encoded)?
+            && let Some(encoded) = persistence.check_change(encode(persistence, &self.encoded), &self.encoded)?
         {
             self.unknown_fields = self.unknown_fields.follow_change(&self.encoded, &encoded);
             self.encoded = encoded.clone();
@@ -138,7 +138,7 @@ impl<E: Durable> Context<E> {
         }
         node.session.check_mail()?;
         check_length("the key", receiver.key(), KEY_BYTES_MAX)?;
-        let payload = codec::encode(&message).map_err(EntityError::Message)?;
+        let payload = T::encode_message(&message).map_err(EntityError::Message)?;
         let payload_bytes = payload.len();
         let content = Content::Message { name: T::MESSAGE.to_owned(), payload };
         let post = MailChange::Post(node.entity_id(type_index, receiver.key().into()), content);
@@ -173,11 +173,11 @@ impl<E: Durable> Context<E> {
     /// If the state is too large or cannot be encoded. Nothing is stored then.
     pub fn commit(&mut self, entity: &E) -> impl Future<Output = Result<(), EntityError>> + Send + use<'_, E> {
         // The future must not hold the entity, which need not be `Sync`.
-        let encoded = codec::encode(entity);
+        let encoded = codec::encode_checked(entity, &self.invocation.encoded);
         async move {
             let run = Arc::clone(&self.invocation.run);
             let volatile = || EntityError::Invalid("a volatile type has nothing to commit".to_owned());
-            let change = self.invocation.take_change(Some(run.persistence().ok_or_else(volatile)?), |_| encoded)?;
+            let change = self.invocation.take_change(Some(run.persistence().ok_or_else(volatile)?), |_, _| encoded)?;
             run.commit(change).await;
             Ok(())
         }

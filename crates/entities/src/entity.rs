@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -80,6 +81,12 @@ pub trait Registered: Entity {
 pub trait Accepts<M>: Handler<M> + Registered {
     #[doc(hidden)]
     const MESSAGE: &'static str;
+
+    /// Encodes a message, and refuses one that the entity would read as another.
+    #[doc(hidden)]
+    fn encode_message(message: &M) -> Result<Bytes, String>
+    where
+        M: Serialize;
 }
 
 /// The stored state of an earlier version, for [`Durable::migrate`].
@@ -131,6 +138,16 @@ macro_rules! entity {
 
             $(impl $crate::Accepts<$message> for $entity {
                 const MESSAGE: &'static str = ::core::stringify!($message);
+
+                fn encode_message(
+                    message: &$message,
+                ) -> ::core::result::Result<$crate::embed::Bytes, ::std::string::String>
+                where
+                    // The lifetime defers the bound, which a message that this program never sends may lack.
+                    for<'deferred> $message: $crate::embed::Serialize,
+                {
+                    $crate::embed::encode_checked(message, &[])
+                }
             })+
 
             $crate::embed::inventory::submit! { $crate::embed::Registration(&DEFINITION) }

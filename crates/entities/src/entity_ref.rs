@@ -113,7 +113,7 @@ impl<E: Registered> EntityRef<E> {
             type_index: self.entities.node.type_index(E::definition())?,
             key: Arc::clone(&self.key),
             message: E::MESSAGE,
-            payload: codec::encode_message(message).map_err(EntityError::Message)?,
+            payload: E::encode_message(message).and_then(codec::check_message_size).map_err(EntityError::Message)?,
             timeout: self.timeout,
         })
     }

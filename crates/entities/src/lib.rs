@@ -65,10 +65,13 @@ pub use topics::{Subscription, Topic};
 pub mod embed {
     pub use crate::admin::backup::BackupStream;
     pub use crate::clock::ClockSkew;
+    pub use crate::codec::encode_checked;
     pub use crate::environment::{ConnectError, Connection, Environment, Presence};
     pub use crate::host::runs::polled_handler;
     pub use crate::node::{EntityService, ServiceConfig};
     pub use crate::registry::{EntityType, HandlerDef, Persistence, Registration};
     pub use crate::storage::RedbStorage;
+    pub use bytes::Bytes;
     pub use inventory;
+    pub use serde::Serialize;
 }

@@ -112,7 +112,10 @@ impl HandlerDef {
 pub struct Persistence {
     pub(crate) version: u32,
     pub(crate) post_retry_timeout: Duration,
+    /// Encodes a state that was just loaded or created.
     pub(crate) encode: fn(&mut Instance) -> Result<Bytes, String>,
+    /// Encodes a state that will be stored, given its previous encoding. Refuses one that would load as another.
+    pub(crate) encode_checked: fn(&mut Instance, &[u8]) -> Result<Bytes, String>,
     /// Decodes a state, and migrates that of an earlier version.
     pub(crate) decode: fn(StoredState<'_>) -> Result<Instance, String>,
     pub(crate) remind: HandlerFn,
@@ -126,6 +129,7 @@ impl Persistence {
             version: E::VERSION,
             post_retry_timeout: E::POST_RETRY_TIMEOUT,
             encode: |instance| codec::encode(downcast::<E>(instance)),
+            encode_checked: |instance, previous| codec::encode_checked(downcast::<E>(instance), previous),
             decode: |state| Ok(Box::new(decode_state::<E>(state)?)),
             remind: |instance, name, invocation| {
                 Box::pin(async move {

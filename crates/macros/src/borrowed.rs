@@ -140,6 +140,7 @@ impl BorrowedOutput {
                     map: (&shape).map(),
                     key: (&shape).key(),
                     topk: (&shape).topk(),
+                    equalities: [(&shape).output_equality(), ::std::option::Option::None, ::std::option::Option::None],
                     ..shape.base()
                 }
             }},

@@ -218,6 +218,11 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
                         OutcomePlain as _, OutcomeResult as _,
                     };
                     #[allow(unused_imports)]
+                    use #private::items::{
+                        HasElementEquality as _, HasItemEquality as _, HasOutputEquality as _,
+                        LacksElementEquality as _, LacksItemEquality as _, LacksOutputEquality as _,
+                    };
+                    #[allow(unused_imports)]
                     use #private::{ExtractList as _, ExtractListShared as _, ExtractPlain as _};
                     #private::Entries {
                         call: ::std::sync::Arc::new(move |args: &mut #private::TaskArgs| {
@@ -268,6 +273,7 @@ fn items(
                     reduce: (&shape).reduce(),
                     key: (&shape).key(),
                     topk: (&shape).topk(),
+                    equalities: [(&shape).output_equality(), (&shape).item_equality(), (&shape).element_equality()],
                     ..shape.base()
                 }
             }}

@@ -17,7 +17,7 @@ use crate::message;
 use crate::parts::fingerprint_of;
 use crate::profile::in_task;
 use crate::store::Store;
-use crate::task::{TaskArgs, Tasks};
+use crate::task::{OriginScope, TaskArgs, Tasks};
 use crate::value::{CodecError, Sizes, Value};
 
 /// Runs one task from its inputs in the store to its output in the store. Stores nothing if the task was cancelled
@@ -74,6 +74,7 @@ fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Res
     let task = Tasks::linked().get(execution.kind).ok_or(FailureCause::UnknownKind)?;
     *name = task.def.name;
     let mut args = load_args(execution, store)?;
+    let _origin = OriginScope::enter(args.origin.unwrap_or(execution.task.job));
     let value = in_task(execution.kind, || (task.entries.call)(&mut args))?;
     // Cache decoded inputs, so that each is decoded once rather than once per dependent task.
     for decoded in args.into_decoded() {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use starling_core::failure::FailureCause;
-use starling_core::ids::TaskId;
+use starling_core::ids::{JobId, TaskId};
 
 use super::delayed::{Delayed, DelayedNode};
 use super::future::{Future, FutureInner};
 use super::graph::Key;
-use crate::value::{CodecError, Data, Encoded, LiveValue, Value};
+use super::origin::read_origin;
+use crate::value::{CodecError, Data, Encoded, LiveValue, OutputType, TaskOutput, Value};
 
 /// An argument in a task's payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,8 +59,8 @@ pub trait IntoArg<T> {
 pub enum Input {
     /// A submitted task's output.
     Future(Arc<FutureInner>),
-    /// The output of the task of this key, in the same [`Graph`](super::Graph).
-    Key(String),
+    /// The output of the task of this key, in the same [`Graph`](super::Graph), and the type as which it is read.
+    Key(String, Option<OutputType>),
     /// The output of a call that is not submitted yet.
     Delayed(Arc<DelayedNode>),
 }
@@ -154,18 +155,18 @@ impl<T> IntoArg<T> for &Future<T> {
     }
 }
 
-impl<T> IntoArg<T> for Key<T> {
+impl<T: TaskOutput> IntoArg<T> for Key<T> {
     fn into_arg(self, args: &mut ArgList) {
-        args.inputs.push(Input::Key(self.name));
+        args.inputs.push(Input::Key(self.name, T::TYPE));
         args.args.push(Arg::Input(args.inputs.len() as u32 - 1));
     }
 }
 
-impl<T> IntoArg<Vec<T>> for Vec<Key<T>> {
+impl<T: TaskOutput> IntoArg<Vec<T>> for Vec<Key<T>> {
     fn into_arg(self, args: &mut ArgList) {
         let first = args.inputs.len() as u32;
         args.args.push(Arg::Inputs((first..first + self.len() as u32).collect()));
-        args.inputs.extend(self.into_iter().map(|key| Input::Key(key.name)));
+        args.inputs.extend(self.into_iter().map(|key| Input::Key(key.name, T::TYPE)));
     }
 }
 
@@ -249,18 +250,21 @@ pub struct TaskArgs {
     decoded: Vec<DecodedInput>,
     /// The task of each input, if the inputs are from a store and any came encoded.
     input_tasks: Vec<TaskId>,
+    /// The origin of a nested task.
+    pub(crate) origin: Option<JobId>,
 }
 
 impl TaskArgs {
     /// Reads the arguments from `payload`, which refers to `inputs` by number.
     pub fn new(payload: &[u8], inputs: Vec<Value>) -> Result<TaskArgs, FailureCause> {
-        let args: Vec<Arg> = postcard::from_bytes(payload)
+        let (args, behind_arguments) = postcard::take_from_bytes::<Vec<Arg>>(payload)
             .map_err(|error| FailureCause::Codec { message: format!("the task's payload: {error}") })?;
         Ok(TaskArgs {
             args: args.into_iter().map(Some).collect(),
             inputs,
             decoded: Vec::new(),
             input_tasks: Vec::new(),
+            origin: read_origin(behind_arguments),
         })
     }
 

@@ -378,6 +378,10 @@ impl UntypedCall {
         self.options.priority = self.priority.unwrap_or_default();
         let mut payload = encode_args(&self.args.args, self.set_members)
             .map_err(|source| CodecError::Encode { type_name: name, source })?;
+        // The worker appends the members of input sets to the arguments.
+        if self.set_members == 0 {
+            super::origin::append_origin(&mut payload);
+        }
         append_callees(&mut payload, &self.callees);
         let (inputs, has_priority) = (self.args.inputs, self.priority.is_some());
         Ok(CallParts { def: self.def, payload, inputs, options: self.options, has_priority, label: self.label })

@@ -187,7 +187,7 @@ impl<R> Delayed<R> {
     /// If one of the calls is invalid.
     pub fn graph(&self) -> Result<Graph, ClientError> {
         let mut graph = Graph::new();
-        graph.add_delayed(self)?;
+        graph.add_untyped_delayed(self)?;
         Ok(graph)
     }
 }
@@ -202,7 +202,7 @@ pub fn persist_all<'a, R: 'a>(
     delayed: impl IntoIterator<Item = &'a Delayed<R>>,
 ) -> Result<Vec<Future<R>>, ClientError> {
     let mut graph = Graph::new();
-    let add = |delayed: &Delayed<R>| graph.add_delayed(delayed).map(|key| key.name().to_owned());
+    let add = |delayed: &Delayed<R>| graph.add_untyped_delayed(delayed);
     let keys = delayed.into_iter().map(add).collect::<Result<Vec<String>, ClientError>>()?;
     cluster.submit_graph(graph, keys)
 }

@@ -182,6 +182,10 @@ pub trait ResultSource: Send + Sync + 'static {
     fn keeper(&self) -> Option<usize> {
         None
     }
+    /// The error of a future that was requested with another type than its task returns.
+    fn type_error(&self) -> Option<&CodecError> {
+        None
+    }
 }
 
 /// A reference to a task's output. When the last one is dropped, the cluster may release the output.
@@ -204,6 +208,11 @@ impl FutureInner {
     /// True if the output is persisted in the cluster, and accessible to this client.
     pub fn is_kept_for<S: ResultSource>(&self, client: &S) -> bool {
         self.source.keeper() == Some(std::ptr::from_ref(client).addr())
+    }
+
+    /// The error for an argument of a call that is not a future of the calling client.
+    pub fn foreign_error(&self) -> ClientError {
+        self.source.type_error().map_or(ClientError::ForeignFuture(self.task), |error| error.clone().into())
     }
 }
 

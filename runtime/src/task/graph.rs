@@ -14,6 +14,8 @@ use super::args::Input;
 use super::call::Call;
 use super::delayed::{Delayed, DelayedCall, DelayedNode, short_name};
 use super::future::{ClientError, FutureInner};
+use super::graph_types::GraphTypes;
+use crate::value::TaskOutput;
 
 /// The output of the task of this name in the same [`Graph`], as an argument of another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +51,7 @@ pub struct Graph {
     futures: Vec<Arc<FutureInner>>,
     /// The delayed calls that are in the graph, by address, with their keys.
     delayed: HashMap<usize, (Arc<DelayedNode>, String)>,
+    types: GraphTypes,
 }
 
 /// A graph without the types of its outputs, for the client.
@@ -78,9 +81,11 @@ impl Graph {
     /// # Errors
     /// [`GraphError::DuplicateKey`] if the name is taken; otherwise the error of the call, or of a delayed one that it
     /// needs.
-    pub fn add<R>(&mut self, name: impl Into<String>, call: Call<R>) -> Result<(), ClientError> {
-        let call = DelayedCall::of(call)?;
-        self.add_named(name.into(), &call)
+    pub fn add<R: TaskOutput>(&mut self, name: impl Into<String>, call: Call<R>) -> Result<(), ClientError> {
+        let (name, call) = (name.into(), DelayedCall::of(call)?);
+        self.add_named(name.clone(), &call)?;
+        self.types.add_output(name, R::TYPE);
+        Ok(())
     }
 
     fn add_named(&mut self, name: String, call: &DelayedCall) -> Result<(), ClientError> {
@@ -96,9 +101,23 @@ impl Graph {
     ///
     /// # Errors
     /// If the call is invalid, or one that it needs.
-    pub fn add_delayed<T>(&mut self, delayed: &Delayed<T>) -> Result<Key<T>, ClientError> {
+    pub fn add_delayed<T: TaskOutput>(&mut self, delayed: &Delayed<T>) -> Result<Key<T>, ClientError> {
+        let name = self.add_untyped_delayed(delayed)?;
+        self.types.add_output(name.clone(), T::TYPE);
+        Ok(key(name))
+    }
+
+    /// As [`Graph::add_delayed`], for a caller that knows the type. Returns the name of the task.
+    #[doc(hidden)]
+    pub fn add_untyped_delayed<T>(&mut self, delayed: &Delayed<T>) -> Result<String, ClientError> {
         self.add_nodes(&[Input::Delayed(Arc::clone(&delayed.node))])?;
-        Ok(key(self.key_of(&delayed.node)))
+        Ok(self.key_of(&delayed.node))
+    }
+
+    /// Takes the types of the outputs out of the graph.
+    #[doc(hidden)]
+    pub fn take_types(&mut self) -> GraphTypes {
+        std::mem::take(&mut self.types)
     }
 
     /// The number of tasks.
@@ -171,7 +190,7 @@ impl Graph {
     fn add_call(&mut self, key: String, call: &DelayedCall) -> Result<(), ClientError> {
         let mut futures = Vec::new();
         let inputs = call.inputs.iter().map(|input| match input {
-            Input::Key(name) => GraphInput::Key(name.clone()),
+            Input::Key(name, _) => GraphInput::Key(name.clone()),
             Input::Delayed(node) => GraphInput::Key(self.key_of(node)),
             Input::Future(future) => {
                 futures.push(Arc::clone(future));
@@ -183,6 +202,11 @@ impl Graph {
         let kind = call.label.as_deref().map_or(function, |label| Label::kind_of(function, label));
         let explicit_priority = call.has_priority.then(|| key.clone());
         self.graph.add_with(key, kind, Bytes::clone(&call.payload), inputs, call.options.clone())?;
+        for input in &call.inputs {
+            if let Input::Key(name, expected) = input {
+                self.types.add_read(name, *expected);
+            }
+        }
         self.futures.extend(futures);
         self.with_priority.extend(explicit_priority);
         self.defs.insert(kind, call.def);

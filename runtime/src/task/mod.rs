@@ -13,8 +13,11 @@ pub mod delayed;
 mod draw;
 mod future;
 mod graph;
+mod graph_types;
 pub mod items;
 mod json;
+mod mistyped;
+mod origin;
 mod progress;
 
 pub use args::{Arg, ArgList, Extract, ExtractList, ExtractListShared, ExtractPlain, Input, IntoArg, TaskArgs};
@@ -27,6 +30,11 @@ pub use delayed::{Delayed, DelayedNode, GraphClient};
 pub use draw::DrawError;
 pub use future::{ClientError, Future, FutureInner, FutureStatus, ResultSource};
 pub use graph::{Graph, GraphParts, Key, key};
+#[doc(hidden)]
+pub use graph_types::GraphTypes;
+pub(crate) use origin::OriginScope;
+#[doc(hidden)]
+pub use origin::current_origin;
 /// For the code that the macros write.
 #[doc(hidden)]
 pub use inventory;

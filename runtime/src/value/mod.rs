@@ -79,6 +79,14 @@ pub enum CodecError {
         /// The value's type.
         found: &'static str,
     },
+    /// An output was requested by a name or a number, as another type than it has.
+    #[error("{problem}, so it cannot be read as {expected}")]
+    OtherType {
+        /// The requested type.
+        expected: &'static str,
+        /// The output, its type, and the difference.
+        problem: String,
+    },
 }
 
 /// A serialized value, as it is transferred and spilled. The buffers are out of band.

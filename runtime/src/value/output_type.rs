@@ -6,7 +6,7 @@ use std::fmt;
 use starling_codec::Schema;
 
 use super::checked::schema_of;
-use super::{Data, Value, with_in_band_buffers};
+use super::{CodecError, Data, Value, with_in_band_buffers};
 
 /// The type of a task's output: any [`Data`], or [`Value`] for an output whose type is not known.
 #[diagnostic::on_unimplemented(note = "an output is `Serialize + DeserializeOwned + Clone + Send + Sync + 'static`")]
@@ -48,9 +48,15 @@ impl OutputType {
         with_in_band_buffers(|| (self.schema)().full_layout())
     }
 
-    /// Describes why this type would misread the values of a type with this layout, if it would.
-    pub fn find_conflict(self, written: &[u8]) -> Option<String> {
-        with_in_band_buffers(|| (self.schema)().find_conflict(written))
+    /// Fails if this type would misread `output`, whose type has this name and layout.
+    pub fn check_reads(self, output: &dyn fmt::Display, type_name: &str, layout: &[u8]) -> Result<(), CodecError> {
+        match with_in_band_buffers(|| (self.schema)().find_conflict(layout)) {
+            Some(conflict) => {
+                let problem = format!("{output} has the type {type_name} ({conflict})");
+                Err(CodecError::OtherType { expected: self.name(), problem })
+            }
+            None => Ok(()),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use starling_runtime::task::items::{Buckets, FnRef};
 
 use crate::BagError;
 use crate::combine::tasks::{accumulate_call, cut_call, gather_call, join_call, pick, product_call, size, zip_call};
+use crate::equal_keys::EqualityRef;
 use crate::plan::{BagPlan, BagSource, BagStep, Repartition, StageEnd, StageSource};
 use crate::run::{BagRun, PartitionSelection};
 use crate::stage::stage_call;
@@ -184,6 +185,9 @@ impl<'a> BagRun<'a> {
         (right, right_key): (&BagPlan, &FnRef),
         parts: u32,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
+        if let Some(equality) = EqualityRef::of_key(left_key) {
+            return self.join_equal_keys((left, left_key), (right, right_key), &equality, parts).await;
+        }
         let left = self.split(left, left_key, parts).await?;
         let right = self.split(right, right_key, parts).await?;
         Ok((0..parts).map(|part| self.submit(join_call(left.clone(), right.clone(), part, parts))).collect())
@@ -200,6 +204,9 @@ impl<'a> BagRun<'a> {
         let input = self.materialize_shuffles(input).await?;
         let inputs = if matches_input_count { self.partitions(&input).await? } else { 0 };
         let parts = groupby_partitions(parts, inputs);
+        if let Some(equality) = EqualityRef::of_key(key) {
+            return self.group_equal_keys(&input, key, &equality, parts).await;
+        }
         let outputs = self.split(&input, key, parts).await?;
         Ok((0..parts).map(|part| self.submit(gather_call(outputs.clone(), part, parts))).collect())
     }

@@ -184,7 +184,7 @@ fn count(buckets: &Buckets) -> u64 {
 }
 
 /// Extracts hash partition `part` from each shuffle output.
-fn hash_partitions(outputs: &[Arc<Parts>], part: u32) -> Result<Vec<Arc<Buckets>>, FailureCause> {
+pub(crate) fn hash_partitions(outputs: &[Arc<Parts>], part: u32) -> Result<Vec<Arc<Buckets>>, FailureCause> {
     let missing = || FailureCause::Codec { message: format!("part {part} of an output is missing") };
     let part_of = |output: &Arc<Parts>| {
         let part = output.get::<Buckets>(part as usize);
@@ -193,9 +193,12 @@ fn hash_partitions(outputs: &[Arc<Parts>], part: u32) -> Result<Vec<Arc<Buckets>
     outputs.iter().map(part_of).collect()
 }
 
-/// Pairs each left item with each right item of the same key, in the order of the left items.
 fn join(left: &[Arc<Parts>], right: &[Arc<Parts>], part: u32) -> Result<Buckets, FailureCause> {
-    let (left, right) = (hash_partitions(left, part)?, hash_partitions(right, part)?);
+    join_buckets(&hash_partitions(left, part)?, &hash_partitions(right, part)?)
+}
+
+/// Pairs each left item with each right item of the same key, in the order of the left items.
+pub(crate) fn join_buckets(left: &[Arc<Buckets>], right: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let mut by_key: KeyTable<Vec<&[u8]>> = KeyTable::default();
     for bucket in right.iter().flat_map(|buckets| &buckets.0) {
         for (key, item) in bucket.pairs()? {
@@ -213,9 +216,12 @@ fn join(left: &[Arc<Parts>], right: &[Arc<Parts>], part: u32) -> Result<Buckets,
     Ok(Buckets::one(pairs.finish()))
 }
 
-/// Lists the items of each key in their order.
 fn gather(outputs: &[Arc<Parts>], part: u32) -> Result<Buckets, FailureCause> {
-    let outputs = hash_partitions(outputs, part)?;
+    gather_buckets(&hash_partitions(outputs, part)?)
+}
+
+/// Lists the items of each key in their order.
+pub(crate) fn gather_buckets(outputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let mut by_key: KeyTable<Vec<&[u8]>> = KeyTable::default();
     for bucket in outputs.iter().flat_map(|buckets| &buckets.0) {
         for (key, item) in bucket.pairs()? {

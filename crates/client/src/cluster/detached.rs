@@ -7,6 +7,7 @@ use std::sync::Arc;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::wire::{JobSummary, KeptName};
 use starling_runtime::task::{Call, ClientError, Future, Graph, ResultSource};
+use starling_runtime::value::{OutputType, TaskOutput};
 
 use super::Cluster;
 use crate::job::PersistedResults;
@@ -69,7 +70,7 @@ impl Cluster {
     /// [`ClientError::FutureInDetached`] if an argument is a future, and other errors of submitting: then nothing was
     /// submitted. [`ClientError::NotKept`] if the voters do not record the job: then it is cancelled. After
     /// [`ClientError::SchedulerLost`] the job may be recorded or not, and [`Cluster::jobs`] shows it.
-    pub async fn submit_detached<R>(&self, call: Call<R>) -> Result<Detached<R>, ClientError> {
+    pub async fn submit_detached<R: TaskOutput>(&self, call: Call<R>) -> Result<Detached<R>, ClientError> {
         self.submit_all_detached([call]).await
     }
 
@@ -78,12 +79,15 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Cluster::submit_detached`]. Either all calls are submitted, or none.
-    pub async fn submit_all_detached<R>(
+    pub async fn submit_all_detached<R: TaskOutput>(
         &self,
         calls: impl IntoIterator<Item = Call<R>>,
     ) -> Result<Detached<R>, ClientError> {
         let calls = calls.into_iter().map(Call::into_parts).collect::<Result<Vec<_>, _>>()?;
-        Ok(Detached::new(self.client.detach_calls(self.name.to_string(), calls, self.priority).await?))
+        let types = vec![R::TYPE; calls.len()];
+        let job = self.client.detach_calls(self.name.to_string(), calls, self.priority).await?;
+        self.record_types(&KeptName::Job(job), &[], &types).await;
+        Ok(Detached::new(job))
     }
 
     /// Like [`Cluster::submit_detached`], with a named graph, which is checked as a whole. The cluster keeps the
@@ -110,11 +114,16 @@ impl Cluster {
     /// As [`Cluster::submit_graph`] and [`Cluster::submit_detached`].
     pub async fn submit_graph_detached<T>(
         &self,
-        graph: Graph,
+        mut graph: Graph,
         wanted: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Detached<T>, ClientError> {
         let wanted: Vec<String> = wanted.into_iter().map(Into::into).collect();
-        Ok(Detached::new(self.client.detach_graph(self.name.to_string(), graph, &wanted, self.priority).await?))
+        let graph_types = graph.take_types();
+        graph_types.check_arguments()?;
+        let types: Vec<Option<OutputType>> = wanted.iter().map(|name| graph_types.output(name)).collect();
+        let job = self.client.detach_graph(self.name.to_string(), graph, &wanted, self.priority).await?;
+        self.record_types(&KeptName::Job(job), &[], &types).await;
+        Ok(Detached::new(job))
     }
 
     /// All jobs of the cluster, ordered by id: the jobs of connected clients (including this client's
@@ -152,9 +161,9 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::NoSuchJob`] if there is no such job, or if it was forgotten. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found.
-    pub async fn detached<T>(&self, job: JobId) -> Result<Vec<Future<T>>, ClientError> {
+    pub async fn detached<T: TaskOutput>(&self, job: JobId) -> Result<Vec<Future<T>>, ClientError> {
         let tasks = self.client.persisted_tasks(KeptName::Job(job)).await?.ok_or(ClientError::NoSuchJob(job))?;
-        self.watch(&tasks)
+        self.check_types(&KeptName::Job(job), self.watch(&tasks)?).await
     }
 
     /// Ends a detached job, and drops its results. Tasks that are still running are cancelled.
@@ -163,7 +172,7 @@ impl Cluster {
     /// [`ClientError::NoSuchJob`] if there is no such job. [`ClientError::NotForgotten`] if the voters do not record
     /// it. After [`ClientError::SchedulerLost`] the job may be forgotten or not.
     pub async fn forget(&self, job: JobId) -> Result<(), ClientError> {
-        if self.client.forget(KeptName::Job(job)).await? { Ok(()) } else { Err(ClientError::NoSuchJob(job)) }
+        if self.forget_kept(KeptName::Job(job)).await? { Ok(()) } else { Err(ClientError::NoSuchJob(job)) }
     }
 
     /// Publishes the outputs of these futures as a data set under a name. The cluster keeps them, with everything that
@@ -190,7 +199,7 @@ impl Cluster {
     /// The first known failure among the futures. [`ClientError::ForeignFuture`] if one is not of this client's job.
     /// [`ClientError::NotKept`] if the name is taken, empty, or longer than 256 bytes, or if the voters do not record
     /// the data set. After [`ClientError::SchedulerLost`] it may be published or not.
-    pub async fn publish<'a, T: 'a>(
+    pub async fn publish<'a, T: TaskOutput + 'a>(
         &self,
         name: impl Into<String>,
         futures: impl IntoIterator<Item = &'a Future<T>>,
@@ -198,7 +207,14 @@ impl Cluster {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
         self.check_own_futures(futures.iter().copied())?;
         let tasks: Vec<TaskId> = futures.iter().map(|future| future.task()).collect();
-        self.client.persist_tasks(KeptName::DataSet(name.into()), &tasks, false).await
+        let name = KeptName::DataSet(name.into());
+        // A reader may find the data set as soon as it is kept.
+        self.record_types(&name, &tasks, &vec![T::TYPE; tasks.len()]).await;
+        let kept = self.client.persist_tasks(name.clone(), &tasks, false).await;
+        if kept.as_ref().is_err_and(|error| !matches!(error, ClientError::SchedulerLost(_))) {
+            self.forget_types(&name, &tasks).await;
+        }
+        kept
     }
 
     /// Futures of the outputs of a data set, in the order in which they were published. They behave as those of
@@ -207,10 +223,11 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::NoSuchDataSet`] if there is no data set of this name. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found.
-    pub async fn data_set<T>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, ClientError> {
+    pub async fn data_set<T: TaskOutput>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, ClientError> {
         let name = name.into();
-        let tasks = self.client.persisted_tasks(KeptName::DataSet(name.clone())).await?;
-        self.watch(&tasks.ok_or(ClientError::NoSuchDataSet(name))?)
+        let kept_name = KeptName::DataSet(name.clone());
+        let tasks = self.client.persisted_tasks(kept_name.clone()).await?.ok_or(ClientError::NoSuchDataSet(name))?;
+        self.check_types(&kept_name, self.watch(&tasks)?).await
     }
 
     /// The names of all data sets, in alphabetical order.
@@ -230,7 +247,7 @@ impl Cluster {
     /// [`ClientError::SchedulerLost`] as for [`Cluster::forget`].
     pub async fn unpublish(&self, name: impl Into<String>) -> Result<(), ClientError> {
         let name = name.into();
-        let existed = self.client.forget(KeptName::DataSet(name.clone())).await?;
+        let existed = self.forget_kept(KeptName::DataSet(name.clone())).await?;
         if existed { Ok(()) } else { Err(ClientError::NoSuchDataSet(name)) }
     }
 
@@ -246,6 +263,13 @@ impl Cluster {
     #[doc(hidden)]
     pub fn owns<T>(&self, future: &Future<T>) -> bool {
         self.check_own_futures([future]).is_ok()
+    }
+
+    /// Ends a detached job or data set. Returns false if it did not exist.
+    async fn forget_kept(&self, name: KeptName) -> Result<bool, ClientError> {
+        let Some(tasks) = self.client.forget(name.clone()).await? else { return Ok(false) };
+        self.forget_types(&name, &tasks).await;
+        Ok(true)
     }
 
     fn watch<T>(&self, tasks: &[TaskId]) -> Result<Vec<Future<T>>, ClientError> {

@@ -15,6 +15,7 @@ use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, 
 use starling_runtime::task::{
     Call, CallParts, ClientError, Delayed, Future, Graph, GraphClient, Input, IntoCall, ResultSource,
 };
+use starling_runtime::value::TaskOutput;
 
 use crate::access::AccessControl;
 use crate::cluster_error::ClusterError;
@@ -30,6 +31,7 @@ mod detached;
 mod fair_share;
 mod finishing;
 mod introspection;
+mod kept_types;
 mod nested;
 mod profiling;
 mod results;
@@ -126,7 +128,7 @@ impl GraphClient for Cluster {
         graph: Graph,
         wanted: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Vec<Future<T>>, ClientError> {
-        Cluster::submit_graph(self, graph, wanted)
+        self.submit_unchecked_graph(graph, wanted.into_iter().map(Into::into).collect())
     }
 }
 
@@ -252,7 +254,7 @@ impl Cluster {
     /// Submits a call together with the delayed calls among its arguments.
     fn submit_delayed(&self, parts: CallParts) -> Result<TaskId, ClientError> {
         let mut graph = Graph::new();
-        let key = graph.add_delayed(&Delayed::<()>::of_parts(parts))?.name().to_owned();
+        let key = graph.add_untyped_delayed(&Delayed::<()>::of_parts(parts))?;
         let tasks = self.client.submit_graph(graph, std::slice::from_ref(&key), self.priority)?;
         tasks.first().copied().ok_or(ClientError::NoSuchKey(key))
     }
@@ -294,14 +296,27 @@ impl Cluster {
     /// Other outputs are dropped when no task needs them any more.
     ///
     /// # Errors
-    /// The graph has a cycle, an input or a wanted name is not in the graph, or the cluster does not have one of the
-    /// functions. In that case nothing was submitted. If `T` is not the type of an output, its future says so.
-    pub fn submit_graph<T>(
+    /// The graph has a cycle, an input or a wanted name is not in the graph, an input has another type than its task
+    /// takes, or the cluster does not have one of the functions. In that case nothing was submitted. If `T` is not the
+    /// type of an output, its future says so.
+    pub fn submit_graph<T: TaskOutput>(
         &self,
-        graph: Graph,
+        mut graph: Graph,
         wanted: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Vec<Future<T>>, ClientError> {
-        let (tasks, indices) = self.submit_named(graph, wanted.into_iter().map(Into::into).collect())?;
+        let (types, wanted) = (graph.take_types(), Vec::from_iter(wanted.into_iter().map(Into::into)));
+        types.check_arguments()?;
+        let errors = Vec::from_iter(wanted.iter().map(|name| types.check_read(name, T::TYPE?).err()));
+        let checked = |(future, error): (Future<T>, _)| match error {
+            Some(error) => future.mistyped(error),
+            None => future,
+        };
+        Ok(self.submit_unchecked_graph(graph, wanted)?.into_iter().zip(errors).map(checked).collect())
+    }
+
+    /// As [`Cluster::submit_graph`], for a graph whose types the compiler has checked.
+    fn submit_unchecked_graph<T>(&self, graph: Graph, wanted: Vec<String>) -> Result<Vec<Future<T>>, ClientError> {
+        let (tasks, indices) = self.submit_named(graph, wanted)?;
         // Each task gets one reference, even if its name is requested several times.
         let futures: Vec<Future<T>> = tasks.into_iter().map(|task| Future::new(task, self.source())).collect();
         Ok(indices.into_iter().filter_map(|index| futures.get(index).cloned()).collect())

@@ -5,14 +5,15 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_core::failure::FailureCause;
+use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{JobId, NodeId};
-use starling_core::wire::JobSummary;
+use starling_core::wire::{JobSummary, SubmitError};
 use starling_runtime::executor::{block_on, current_task};
 use starling_runtime::task::{Call, ClientError, Entries, Linked, TaskArgs, TaskDef, TaskResult, inventory};
 use starling_runtime::value::Value;
 
 use super::Cluster;
+use crate::job::FailureClaim;
 
 /// The initial and maximum interval between polls for unfinished tasks.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
@@ -44,12 +45,32 @@ fn submitted_by_tasks() -> Result<(JobId, u32, bool), Box<dyn Error + Send + Syn
     Ok((cluster.job(), count, are_accepted))
 }
 
+/// The task that runs [`take_nested_failure`].
+static TAKE_NESTED_FAILURE: TaskDef = TaskDef {
+    name: "starling_client::cluster::nested::take_nested_failure",
+    signature: "(FailureClaim)->Result<Option<TaskFailure>,Box<dynError+Send+Sync>>",
+    version: 0,
+    json: None,
+    entries: || Entries {
+        call: Arc::new(|args| take_nested_failure(&args.owned(0)?).into_outcome().map(Value::live)),
+        items: None,
+    },
+};
+
+inventory::submit! { Linked(&TAKE_NESTED_FAILURE) }
+
+/// A failure among the fire-and-forget tasks that this node's tasks have submitted for a client.
+fn take_nested_failure(claim: &FailureClaim) -> Result<Option<TaskFailure>, Box<dyn Error + Send + Sync>> {
+    Ok(Cluster::current()?.client.take_unawaited_failure(claim))
+}
+
 impl Cluster {
     /// Waits for this client's tasks and, recursively, for all tasks that they submitted through [`Cluster::current`].
-    /// This suits work that discovers more work, like a crawl. It does not report failures.
+    /// This suits work that discovers more work, like a crawl.
     ///
     /// All tasks of a node share one client. So this also waits for tasks that the tasks of other clients submit, for
-    /// as long as they do. It does not wait for detached jobs. It runs a small task on every worker at least twice.
+    /// as long as they do. It does not wait for detached jobs. It runs a small task on every worker at least three
+    /// times.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -63,6 +84,9 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
+    /// [`ClientError::Failed`] once all tasks have ended, if a [fire-and-forget](Cluster::fire_and_forget) task of this
+    /// client or of its tasks has failed since the last wait. Other tasks report their failures through their futures.
+    ///
     /// [`ClientError::BadOptions`] inside a task, which would wait for itself. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found. Otherwise the error of one of the small tasks.
     pub async fn wait_for_nested(&self) -> Result<(), ClientError> {
@@ -77,7 +101,7 @@ impl Cluster {
             let submitted = self.submitted_by_tasks().await?;
             let are_accepted = submitted.values().all(|(.., are_accepted)| *are_accepted);
             if previous.as_ref() == Some(&submitted) {
-                return Ok(());
+                return self.report_failure(submitted.values().map(|(job, ..)| *job).collect()).await;
             }
             let jobs: Vec<JobId> = submitted.values().map(|(job, ..)| *job).chain([self.job()]).collect();
             self.wait_for_jobs(&jobs).await?;
@@ -99,6 +123,26 @@ impl Cluster {
             }
         }
         Ok(by_node)
+    }
+
+    /// Fails if a fire-and-forget task of this client's work has failed. The nodes forget all such failures.
+    async fn report_failure(&self, node_jobs: Vec<JobId>) -> Result<(), ClientError> {
+        let claim = self.client.failure_claim(node_jobs);
+        let mut failure = self.client.take_unawaited_failure(&claim);
+        let call = Call::<Option<TaskFailure>>::new(&TAKE_NESTED_FAILURE).arg::<FailureClaim>(claim);
+        for taken in self.run(call).await?.into_values() {
+            match taken {
+                Ok(taken) => failure = failure.or(taken),
+                // The worker is lost, or runs 0.5.0 and so has kept no failures.
+                Err(
+                    ClientError::NoSuchWorker { .. }
+                    | ClientError::Rejected(SubmitError::UnknownKinds(_))
+                    | ClientError::Failed(TaskFailure { cause: FailureCause::UnknownKind, .. }),
+                ) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        failure.map_or(Ok(()), |failure| Err(ClientError::Failed(failure)))
     }
 
     /// Waits until these jobs have no unfinished tasks.

@@ -165,9 +165,11 @@ impl Cluster {
     }
 
     /// Runs a task to completion without a future, even if this client disconnects. Its inputs are kept until then, and
-    /// a failure is logged. Does not wait. [`Cluster::shutdown`] waits until the scheduler has accepted the task, and
-    /// so does dropping the last handle outside the tasks of a multi-threaded runtime. An embedded cluster shuts down
-    /// with its client. Use [`Cluster::submit_detached`] if the result is needed later.
+    /// a failure is logged, and reported by [`Cluster::wait_for_nested`]. Does not wait.
+    ///
+    /// [`Cluster::shutdown`] waits until the scheduler has accepted the task, and so does dropping the last handle
+    /// outside the tasks of a multi-threaded runtime. An embedded cluster shuts down with its client. Use
+    /// [`Cluster::submit_detached`] if the result is needed later.
     ///
     /// # Errors
     /// [`ClientError::ForeignFuture`] if the future is not of this client's job. Tasks of detached jobs and data sets

@@ -199,16 +199,17 @@ impl LockGuard {
         let _ = self.lost.clone().wait_for(|lost| *lost).await;
     }
 
-    /// Releases the lock or lease, and waits until it is available to others. Returns whether it was still held.
+    /// Releases the lock or lease, and waits until it is available to others. Returns true, since it was still held.
     ///
     /// # Errors
-    /// Any [`CoordinationError`]. Then others can have it when the lease ends.
+    /// [`CoordinationError::LockLost`] if the lease had expired, so that there may have been two holders. After another
+    /// [`CoordinationError`], others can have it when the lease ends.
     pub async fn release(self) -> Result<bool, CoordinationError> {
-        if !self.session.drop_lease(self.token) {
-            return Ok(false);
+        let release = Ask::Change(Change::Release { of: self.of.clone(), token: self.token });
+        if self.session.drop_lease(self.token) && self.session.ask(release, None).await? == Outcome::Flag(true) {
+            return Ok(true);
         }
-        let release = Change::Release { of: self.of.clone(), token: self.token };
-        Ok(self.session.ask(Ask::Change(release), None).await? == Outcome::Flag(true))
+        Err(CoordinationError::LockLost(self.of.name.clone()))
     }
 }
 

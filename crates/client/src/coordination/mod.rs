@@ -61,4 +61,7 @@ pub enum CoordinationError {
     /// The value cannot be serialized as JSON, or the stored value has another type.
     #[error("the value is not valid JSON, or has another type: {0}")]
     Json(String),
+    /// A lock or a semaphore's lease had expired before it was released, so the work that it guarded was not protected.
+    #[error("the lock {0} was lost before it was released: others may have had it meanwhile")]
+    LockLost(String),
 }

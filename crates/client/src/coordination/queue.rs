@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::coordination::{Ask, Change, Outcome, Read};
+use starling_core::coordination::{Ask, Change, Outcome, Read, VALUE_BYTES_MAX};
 use starling_runtime::value::{CodecError, Data, Encoded};
 
 use super::CoordinationError;
@@ -20,9 +20,14 @@ pub struct Queue<T> {
     values: PhantomData<fn(T) -> T>,
 }
 
-/// Encodes a value together with its buffers.
+/// The most bytes that the length of a part of an [`Encoded`] takes, in a value within the limit.
+const LENGTH_BYTES_MAX: usize = 3;
+
+/// Encodes a value together with its buffers and the layout of its type.
 pub(super) fn encode<T: Data>(value: &T) -> Result<Bytes, CoordinationError> {
     let encoded = Encoded::checked::<T, T>(value)?;
+    let length_bytes = LENGTH_BYTES_MAX * (encoded.buffers.len() + 2);
+    let encoded = encoded.with_full_layout::<T>(VALUE_BYTES_MAX.saturating_sub(length_bytes));
     let bytes = postcard::to_stdvec(&encoded)
         .map_err(|source| CodecError::Encode { type_name: std::any::type_name::<T>(), source })?;
     Ok(bytes.into())
@@ -79,7 +84,8 @@ impl<T: Data> Queue<T> {
     /// the queue, unless the client dies at that moment.
     ///
     /// # Errors
-    /// Any [`CoordinationError`]. A value that is not a `T` is lost.
+    /// Any [`CoordinationError`]. A value of another type stays at the front of the queue, for a reader that has its
+    /// type. To drop that value, get it from a `Queue<()>` of the same name.
     pub async fn get(&self) -> Result<T, CoordinationError> {
         loop {
             if let Some(value) = self.get_within(None).await? {
@@ -107,10 +113,14 @@ impl<T: Data> Queue<T> {
 
     async fn get_within(&self, timeout: Option<Duration>) -> Result<Option<T>, CoordinationError> {
         let get = Change::Get { queue: self.name.clone() };
-        match self.cluster.coordination()?.ask(Ask::Change(get), timeout).await? {
-            Outcome::Value(value) => decode(&value).map(Some),
-            _ => Ok(None),
+        let session = self.cluster.coordination()?;
+        let Outcome::Value(value) = session.ask(Ask::Change(get), timeout).await? else { return Ok(None) };
+        let decoded = decode(&value);
+        if matches!(&decoded, Err(CoordinationError::Codec(error)) if error.is_conflict()) {
+            let put_back = Change::PutBack { queue: self.name.clone(), value };
+            session.ask(Ask::Change(put_back), None).await?;
         }
+        decoded.map(Some)
     }
 
     /// The number of values in the queue.

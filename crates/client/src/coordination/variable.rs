@@ -11,7 +11,7 @@ use super::CoordinationError;
 use super::queue::{decode, encode};
 use crate::cluster::Cluster;
 
-/// A cluster-wide variable: [`Cluster::variable`]. All users of a name must use the same type `T`.
+/// A cluster-wide variable: [`Cluster::variable`]. Reading it as another type than it was set is an error.
 pub struct Variable<T> {
     cluster: Cluster,
     name: String,

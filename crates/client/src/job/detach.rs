@@ -56,7 +56,7 @@ impl JobClient {
         let with_input = calls.iter().find_map(|parts| Some((parts, parts.inputs.first()?)));
         if let Some((parts, input)) = with_input {
             return Err(match input {
-                Input::Key(name) => ClientError::KeyOutsideGraph(name.clone()),
+                Input::Key(name, _) => ClientError::KeyOutsideGraph(name.clone()),
                 Input::Delayed(_) => ClientError::DelayedOutsideGraph(parts.def.name.to_owned()),
                 Input::Future(future) => ClientError::FutureInDetached(future.task()),
             });

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use starling_core::ids::TaskId;
+use starling_core::ids::{JobId, TaskId};
 use starling_core::protocol::ClientMessage;
 use starling_core::wire::ResultAt;
-use starling_runtime::task::{ClientError, FutureStatus};
+use starling_runtime::task::{ClientError, FutureStatus, current_origin};
 use tokio::time::{sleep, timeout};
 
 use super::warnings::print_unless_logged;
@@ -22,13 +22,26 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// The interval at which the client checks that workers have received the scattered values.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// An unfinished fire-and-forget task.
+pub(super) struct UnawaitedTask {
+    task: TaskId,
+    /// The job of the client whose work it is.
+    origin: JobId,
+    /// True once the task's futures are dropped.
+    is_dropped: bool,
+}
+
 impl JobClient {
     /// Marks a task of this job to run to completion, even if its futures are dropped and the client disconnects.
     pub(crate) fn fire_and_forget(&self, task: TaskId) {
+        let origin = current_origin().unwrap_or(self.job);
         let mut state = self.lock();
         match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
-            Some(None) => state.fire_and_forget_tasks.insert(task.index, (task, false)),
-            Some(Some(Err(error))) => return report_unawaited_failure(task, error),
+            Some(None) => state.fire_and_forget_tasks.insert(task.index, UnawaitedTask { task, origin, is_dropped: false }),
+            Some(Some(Err(error))) => {
+                let error = error.clone();
+                return state.report_unawaited_failure(task, origin, &error);
+            }
             Some(Some(Ok(_))) | None => return,
         };
         match state.queue.back_mut() {
@@ -41,7 +54,8 @@ impl JobClient {
 
     /// An unfinished fire-and-forget task, unless the cluster ends with this client.
     pub(super) fn task_to_hand_over(&self) -> Option<TaskId> {
-        self.lock().fire_and_forget_tasks.values().next().filter(|_| self.embedded().is_none()).map(|(task, _)| *task)
+        let task = self.lock().fire_and_forget_tasks.values().next().map(|unawaited| unawaited.task);
+        task.filter(|_| self.embedded().is_none())
     }
 
     /// Waits until the fire-and-forget tasks do not need this client any more. Logs an error if that fails, also when
@@ -97,34 +111,40 @@ fn report_error(text: &str) {
     print_unless_logged(text);
 }
 
-/// Logs the failure of a fire-and-forget task. Since no one awaits the task, the failure also goes to stderr if the
-/// program has no log subscriber.
-fn report_unawaited_failure(task: TaskId, error: &ClientError) {
-    if FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error {
-        tracing::error!(%task, %error, "a fire-and-forget task has failed");
-        print_unless_logged(&format!("a fire-and-forget task has failed: {error}"));
-    } else {
-        tracing::warn!(%task, %error, "a fire-and-forget task did not complete");
-    }
-}
-
 impl JobState {
+    /// Logs the failure of a fire-and-forget task, and keeps it for `wait_for_nested`. Since no one awaits the task, the
+    /// failure also goes to stderr if the program has no log subscriber.
+    fn report_unawaited_failure(&mut self, task: TaskId, origin: JobId, error: &ClientError) {
+        let status = FutureStatus::of::<()>(Some(Err(error)));
+        if status == FutureStatus::Error {
+            tracing::error!(%task, %error, "a fire-and-forget task has failed");
+            print_unless_logged(&format!("a fire-and-forget task has failed: {error}"));
+        } else {
+            tracing::warn!(%task, %error, "a fire-and-forget task did not complete");
+        }
+        if status != FutureStatus::Cancelled {
+            self.unawaited_failures.add(origin, task, error);
+        }
+    }
+
     /// The messages that redeclare the fire-and-forget tasks after a reconnect.
     pub(super) fn fire_and_forget_messages(&self) -> Vec<ClientMessage> {
-        let tasks: Vec<TaskId> = self.fire_and_forget_tasks.values().map(|(task, _)| *task).collect();
+        let tasks: Vec<TaskId> = self.fire_and_forget_tasks.values().map(|unawaited| unawaited.task).collect();
         tasks.chunks(IDS_MAX).map(|tasks| ClientMessage::FireAndForget { tasks: tasks.to_vec() }).collect()
     }
 
     /// Records that a task's futures were dropped. Returns true if the task must still run to completion.
     pub(super) fn keeps_running(&mut self, index: u32) -> bool {
-        self.fire_and_forget_tasks.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
+        self.fire_and_forget_tasks.get_mut(&index).map(|unawaited| unawaited.is_dropped = true).is_some()
     }
 
     /// Records that a task has finished, and releases its result if it is fire-and-forget.
     pub(super) fn finish_fire_and_forget(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
-        let Some((task, is_dropped)) = self.fire_and_forget_tasks.remove(&index) else { return };
+        let Some(UnawaitedTask { task, origin, is_dropped }) = self.fire_and_forget_tasks.remove(&index) else {
+            return;
+        };
         if let Err(error) = outcome {
-            report_unawaited_failure(task, error);
+            self.report_unawaited_failure(task, origin, error);
         }
         if is_dropped {
             self.release_task(task);

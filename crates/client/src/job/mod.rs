@@ -42,6 +42,7 @@ mod task_stream;
 #[cfg(test)]
 mod tests;
 mod traces;
+mod unawaited_failures;
 mod versions;
 mod warnings;
 mod workers;
@@ -80,13 +81,16 @@ pub(crate) use self::permissions::NO_JOB;
 pub(crate) use self::persisted_tasks::PersistedResults;
 pub use self::resend::ResendableValue;
 pub(crate) use self::task_stream::PendingPage;
+pub(crate) use self::unawaited_failures::FailureClaim;
 
 use self::detach::PendingDetach;
+use self::fire_and_forget::UnawaitedTask;
 use self::labels::TaskLabels;
 use self::listeners::RegisteredListener;
 use self::persisted_tasks::PersistedTask;
 use self::replay_log::ReplayLog;
 use self::resend::ResendState;
+use self::unawaited_failures::UnawaitedFailures;
 use self::warnings::WarningListener;
 use self::writer::Queued;
 
@@ -181,8 +185,9 @@ struct JobState {
     conflicts: BTreeSet<u32>,
     /// The cancelled tasks that have not ended yet.
     cancelled: BTreeSet<u32>,
-    /// The unfinished fire-and-forget tasks. The flag is true once the task's futures are dropped.
-    fire_and_forget_tasks: BTreeMap<u32, (TaskId, bool)>,
+    /// The unfinished fire-and-forget tasks.
+    fire_and_forget_tasks: BTreeMap<u32, UnawaitedTask>,
+    unawaited_failures: UnawaitedFailures,
     /// The tasks being retried, with the tokens of the retry requests. Until a request is acknowledged, failures of its
     /// tasks are stale.
     retrying: BTreeMap<u32, u64>,
@@ -341,7 +346,7 @@ impl JobClient {
         let GraphParts { graph, defs, labels, with_priority, futures } = graph.into_parts();
         self.check_kinds(&defs)?;
         if let Some(foreign) = futures.iter().find(|future| !future.is_of(self)) {
-            return Err(ClientError::ForeignFuture(foreign.task()));
+            return Err(foreign.foreign_error());
         }
         let mut state = self.lock_for_submission();
         state.check_not_lost()?;
@@ -383,14 +388,14 @@ impl JobClient {
         parts: &CallParts,
     ) -> Result<(SmallVec<[u32; 3]>, KindId), ClientError> {
         let input_index = |input: &Input| match input {
-            Input::Key(name) => Err(ClientError::KeyOutsideGraph(name.clone())),
+            Input::Key(name, _) => Err(ClientError::KeyOutsideGraph(name.clone())),
             Input::Future(future) if future.is_of(self) => {
                 state.argument_error(future.task()).map_or(Ok(future.task().index), Err)
             }
             Input::Future(future) if future.is_kept_for(self) => {
                 self.copy_task_for(state, future.task(), parts.options.priority)
             }
-            Input::Future(future) => Err(ClientError::ForeignFuture(future.task())),
+            Input::Future(future) => Err(future.foreign_error()),
             Input::Delayed(_) => Err(ClientError::DelayedOutsideGraph(parts.def.name.to_owned())),
         };
         let inputs = parts.inputs.iter().map(input_index).collect::<Result<_, _>>()?;

@@ -115,16 +115,14 @@ impl JobClient {
         if problem.is_empty() { Ok(()) } else { Err(ClientError::NotKept(problem)) }
     }
 
-    /// Ends a detached job or data set. Returns false if it did not exist.
-    pub(crate) async fn forget(&self, name: KeptName) -> Result<bool, ClientError> {
-        if self.persisted_tasks(name.clone()).await?.is_none() {
-            return Ok(false);
-        }
+    /// Ends a detached job or data set. Returns its tasks, or `None` if it did not exist.
+    pub(crate) async fn forget(&self, name: KeptName) -> Result<Option<Vec<TaskId>>, ClientError> {
+        let Some(tasks) = self.persisted_tasks(name.clone()).await? else { return Ok(None) };
         let forget = name.clone();
         let problem = self.request_action(|token| FromClient::Forget { token, name: forget }).await?;
         // After a failover the request is resent, and the second attempt may find the job already forgotten.
         if problem.is_empty() || self.persisted_tasks(name).await?.is_none() {
-            return Ok(true);
+            return Ok(Some(tasks));
         }
         Err(ClientError::NotForgotten(problem))
     }

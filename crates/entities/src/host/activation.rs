@@ -325,8 +325,9 @@ impl Runner {
             if let Some(reason) = run.retry_reason.get() {
                 return Err(EntityError::Invalid(format!("the handler has asked for a retry: {reason}")));
             }
-            let change =
-                invocation.take_change(run.persistence(), |persistence| (persistence.encode)(&mut instance))?;
+            let change = invocation.take_change(run.persistence(), |persistence, previous| {
+                (persistence.encode_checked)(&mut instance, previous)
+            })?;
             activation.unknown_fields = invocation.unknown_fields;
             (activation.encoded, activation.instance) =
                 (invocation.encoded, (!invocation.is_deleted).then_some(instance));
@@ -367,8 +368,8 @@ impl Runner {
         };
         let kept_fields = activation.record.lock().record.unknown_fields.clone();
         let (mut instance, loaded) = self.decode(persistence, version, &stored, &kept_fields)?;
-        let encoded = (persistence.encode)(&mut instance);
         if version != persistence.version {
+            let encoded = (persistence.encode_checked)(&mut instance, &[]);
             let checked = persistence.check_change(encoded, &[]).map_err(|error| error.to_string())?;
             activation.encoded = checked.unwrap_or_default();
             let mut pending = activation.record.lock();
@@ -377,7 +378,7 @@ impl Runner {
             pending.is_dirty = true;
             return Ok(instance);
         }
-        let encoded = encoded?;
+        let encoded = (persistence.encode)(&mut instance)?;
         activation.unknown_fields =
             UnknownFields::find(&loaded, &encoded, |bytes| decodes(persistence, version, bytes));
         if activation.unknown_fields.bytes() > UNKNOWN_BYTES_MAX {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::PartitionLayout;
-use starling_client::coordination::LEASE_DEFAULT;
+use starling_client::coordination::{CoordinationError, LEASE_DEFAULT};
 use starling_runtime::task::Future;
 
 use super::coordination::SharedRequest;
@@ -265,10 +265,12 @@ impl Session {
             JsonRequest::Release { token } => {
                 let guard = self.locks.lock().remove(&token);
                 let guard = guard.ok_or("this client does not hold the lock")?;
-                if guard.release().await.map_err(|error| error.to_string())? {
-                    Ok(Value::Null)
-                } else {
-                    Err("the lock was lost before it was released: others may have had it meanwhile".to_owned())
+                match guard.release().await {
+                    Ok(_) => Ok(Value::Null),
+                    Err(CoordinationError::LockLost(_)) => {
+                        Err("the lock was lost before it was released: others may have had it meanwhile".to_owned())
+                    }
+                    Err(error) => Err(error.to_string()),
                 }
             }
         }

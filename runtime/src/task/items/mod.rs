@@ -7,6 +7,7 @@
 
 mod block;
 mod cell;
+mod equality;
 mod flatten;
 mod handle;
 mod item_type;
@@ -26,6 +27,10 @@ mod tests;
 // The aliases are the names under which `starling::__private` exports these items.
 pub use block::{BlockBuilder, Bucket, Buckets, ItemBlock, Items, decode, encode_to, try_encode_item};
 pub use cell::{Cell, CellTypeError as Misfit};
+pub use equality::{
+    HasElementEquality, HasItemEquality, HasOutputEquality, KeyEquality, KeyUnifier, LacksElementEquality,
+    LacksItemEquality, LacksOutputEquality,
+};
 pub use handle::{
     FnRef, Outcome, OutcomeNone, OutcomePlain, OutcomeResult, Param, Params, PlainFn, Ref, TaskClosure, TaskFn, never,
 };
@@ -73,17 +78,26 @@ pub struct Through {
 pub type Key<A> = Box<dyn Fn(&A, &mut Vec<u8>) -> Result<(), FailureCause>>;
 
 /// A type-erased [`Key`] function.
-pub struct AnyKey(Box<dyn Any>);
+pub struct AnyKey {
+    key: Box<dyn Any>,
+    unify: fn(AnyKey, KeyEquality) -> Makes<AnyKey>,
+}
 
 impl AnyKey {
     /// Erases the item type.
     pub fn new<A: 'static>(key: Key<A>) -> AnyKey {
-        AnyKey(Box::new(key))
+        let unify = |erased: AnyKey, equality| Ok(AnyKey::new(equality::unify_key(erased.typed::<A>()?, equality)));
+        AnyKey { key: Box::new(key), unify }
+    }
+
+    /// Makes the function encode equal keys equally.
+    pub fn unified(self, equality: KeyEquality) -> Makes<AnyKey> {
+        (self.unify)(self, equality)
     }
 
     /// The key function, if it is one for items of type `A`.
     pub fn typed<A: 'static>(self) -> Result<Key<A>, FailureCause> {
-        self.0.downcast::<Key<A>>().map(|key| *key).map_err(|_| FailureCause::Codec {
+        self.key.downcast::<Key<A>>().map(|key| *key).map_err(|_| FailureCause::Codec {
             message: format!("the key function does not take items of type {}", type_name::<A>()),
         })
     }
@@ -168,7 +182,12 @@ pub struct ItemFns {
     pub topk: Option<TopK>,
     /// `(S, A) -> S`
     pub fold: Option<FoldFns>,
+    /// The `Eq` and `Hash` of `R`, of `A`, and of the elements of `R`, as far as these types have them.
+    pub equalities: [Option<KeyEquality>; 3],
 }
+
+/// The index of the equality of `R` in [`ItemFns::equalities`].
+pub const OUTPUT_EQUALITY: usize = 0;
 
 impl ItemFns {
     /// No entry points, for a function with the same return type as the argument, which is not called.
@@ -188,7 +207,13 @@ impl ItemFns {
             key: None,
             topk: None,
             fold: None,
+            equalities: [None; 3],
         }
+    }
+
+    /// The equality of the keys that the function returns. `None` if their encodings can be compared.
+    pub fn decoded_key_equality(&self) -> Option<&KeyEquality> {
+        self.equalities[OUTPUT_EQUALITY].as_ref().filter(|equality| equality.needs_decoding())
     }
 
     fn taking<A: Data, R: 'static>() -> ItemFns {
