@@ -5,6 +5,7 @@
 
 import json
 import re
+import subprocess
 import sys
 import time
 from dataclasses import replace
@@ -147,6 +148,35 @@ def entities_change_while_their_voters_and_hosts_are_replaced(cluster, old, new)
     cluster.clients.extend(hosts.values())
 
 
+def tickets_are_bound_once_every_node_is_upgraded(cluster, old, new):
+    def issue(role):
+        return cluster.command(new, "ticket", "--role", role).strip()
+
+    def is_readable_by_old(ticket):
+        command = [old.program, "status", "--join", ticket]
+        environment = {"HOME": str(cluster.home / "guest")}
+        return subprocess.run(command, env=environment, capture_output=True, check=False).returncode == 0
+
+    cluster.start_node("scheduler", new, "scheduler")
+    cluster.start_node("upgraded", new, "worker")
+    cluster.start_node("late", old, "worker")
+    for joined in ("upgraded", "late", "scheduler"):
+        cluster.address = cluster.nodes[joined].address
+        unbound = issue("client")
+        assert is_readable_by_old(unbound), f"a ticket from {joined} is bound too early"
+    cluster.nodes["late"].stop()
+    cluster.nodes["late"].start(new)
+    assert is_readable_by_old(unbound)
+    assert not is_readable_by_old(issue("client"))
+
+    # A client of the old release cannot verify this worker, and reaches it through a relay.
+    ticket, secret = issue("worker"), cluster.secret
+    cluster.secret = ticket
+    cluster.start_node("guest", new, "worker")
+    cluster.secret = secret
+    cluster.connect(old).ask("exchange", "guest", "late")
+
+
 def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     cluster.start_node("scheduler", new, "scheduler")
     cluster.start_node("local", old, "worker")
@@ -194,6 +224,7 @@ def main():
         workers_then_the_pinned_scheduler,
         three_voters_then_the_workers,
         entities_change_while_their_voters_and_hosts_are_replaced,
+        tickets_are_bound_once_every_node_is_upgraded,
         a_task_that_the_worker_lacks_fails_with_its_name,
         a_scheduler_is_downgraded_on_its_data_directory,
         collections_run_on_workers_with_the_other_package,
