@@ -55,7 +55,7 @@ impl JobClient {
         let detached = self.jobs().await?.into_iter().find(|listed| listed.job == job && listed.is_detached);
         let unfinished =
             detached.map_or(0, |summary| summary.waiting + summary.queued + summary.no_worker + summary.processing);
-        Ok((unfinished > 0 && self.forget(KeptName::Job(job)).await?).then_some(unfinished))
+        Ok((unfinished > 0 && self.forget(KeptName::Job(job)).await?.is_some()).then_some(unfinished))
     }
 }
 
