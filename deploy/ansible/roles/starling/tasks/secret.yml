@@ -8,7 +8,8 @@
   become: false
   register: starling_secret_here
 
-# The inventory may be in any repository. Git exits with 1 if it does not ignore the file, and with 128 outside of one.
+# The inventory may be in any repository, or become one later. Git exits with 0 if it ignores the file, and with 1 if it
+# would take it. Outside of a repository, a folder that has the secret already is left alone, since it may be read-only.
 - name: Ask git whether it ignores the secret's file # noqa: command-instead-of-module
   ansible.builtin.command:
     argv: [git, -C, "{{ starling_secret_file | dirname }}", check-ignore, --quiet, --no-index, "{{ starling_secret_file | basename }}"]
@@ -28,7 +29,10 @@
   delegate_to: localhost
   become: false
   throttle: 1
-  when: not starling_secret and starling_secret_ignored.rc == 1
+  when:
+    - not starling_secret
+    - starling_secret_ignored.rc != 0
+    - starling_secret_ignored.rc == 1 or not starling_secret_here.stat.exists
 
 - name: Take the secret of a cluster that exists
   when: starling_part == 'scheduler' and not starling_secret and not starling_secret_here.stat.exists
