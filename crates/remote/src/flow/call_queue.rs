@@ -11,15 +11,19 @@ use tokio::task::{Id as TaskId, try_id};
 /// The position of a call in the order of sending.
 pub(super) type Ticket = u64;
 
+/// A task, or `None` for all code outside of tasks.
+type Sender = Option<TaskId>;
+
+/// The number of senders without a waiting call that a queue remembers in any case.
+const SERVED_SENDERS_MIN: usize = 4_096;
+
 /// The waiting calls. Each has a future, which bounds their number.
 #[derive(Default)]
 pub(super) struct CallQueue {
     calls: BTreeMap<Ticket, WaitingCall>,
-    /// The number of waiting calls of each task.
-    counts: HashMap<TaskId, usize>,
-    /// The task whose call has left last, if it has no other call here. Its next calls need not queue. Otherwise tasks
-    /// that send in loops would hand the turn to each other for ever, at one context switch for each message.
-    last_sender: Option<TaskId>,
+    /// The number of waiting calls of each sender. One with 0 has had its turn, and its next calls need not queue.
+    /// Otherwise tasks that send in loops would never let the queue end, and would pay a context switch for each message.
+    counts: HashMap<Sender, usize>,
     /// The calls before this ticket are not being polled.
     first_polled: Ticket,
     /// True once a call has waited for the next holder of the name.
@@ -29,7 +33,7 @@ pub(super) struct CallQueue {
 }
 
 struct WaitingCall {
-    task: Option<TaskId>,
+    sender: Sender,
     waker: Waker,
     liveness: Liveness,
 }
@@ -58,12 +62,16 @@ impl CallQueue {
             }
             return;
         }
-        let task = try_id();
-        if let Some(task) = task {
-            *self.counts.entry(task).or_default() += 1;
-            self.last_sender.take_if(|last_sender| *last_sender == task);
+        if self.counts.len() > SERVED_SENDERS_MIN + 2 * self.calls.len() {
+            self.counts.retain(|_, count| *count > 0);
         }
-        self.calls.insert(ticket, WaitingCall { task, waker: waker.clone(), liveness: Liveness::New });
+        let sender = try_id();
+        *self.counts.entry(sender).or_default() += 1;
+        self.calls.insert(ticket, WaitingCall { sender, waker: waker.clone(), liveness: Liveness::New });
+    }
+
+    pub(super) fn has_calls_of_current_task(&self) -> bool {
+        self.counts.get(&try_id()).is_some_and(|count| *count > 0)
     }
 
     /// Removes a call, and wakes the first one that is left.
@@ -72,14 +80,8 @@ impl CallQueue {
             self.is_window_full = false;
         }
         let Some(call) = self.calls.remove(&ticket) else { return };
-        if let Some(task) = call.task
-            && let Some(count) = self.counts.get_mut(&task)
-        {
+        if let Some(count) = self.counts.get_mut(&call.sender) {
             *count -= 1;
-            if *count == 0 {
-                self.counts.remove(&task);
-                self.last_sender = Some(task);
-            }
         }
         self.wake_first();
     }
@@ -87,7 +89,7 @@ impl CallQueue {
     /// Returns whether no other call must be sent before this one, which is being polled. A call without a ticket is new.
     pub(super) fn is_next(&mut self, ticket: Option<Ticket>) -> bool {
         let Some(ticket) = ticket else {
-            return self.first().is_none() || (self.last_sender.is_some() && self.last_sender == try_id());
+            return self.first().is_none() || self.counts.get(&try_id()) == Some(&0);
         };
         self.resume_from(ticket);
         self.first().is_none_or(|(first, _)| *first >= ticket)
@@ -158,6 +160,21 @@ mod tests {
         assert!(queue.is_next(Some(3)));
         queue.remove(3);
         assert_eq!([None, Some(2), None, Some(1)].map(|ticket| queue.is_next(ticket)), [true, false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_queue_that_never_ends_forgets_the_tasks_that_have_had_their_turn() {
+        let mut queue = queue_of(&[0]);
+        for ticket in 1..=3 * SERVED_SENDERS_MIN as Ticket {
+            let in_task = async move {
+                queue.register(ticket, Waker::noop());
+                queue.remove(ticket);
+                queue
+            };
+            queue = tokio::spawn(in_task).await.unwrap();
+        }
+        assert!(queue.counts.len() < 2 * SERVED_SENDERS_MIN);
+        assert!(queue.has_calls_of_current_task());
     }
 
     #[tokio::test]

@@ -89,9 +89,10 @@ impl SendOrder {
         Place { order: self, stage: Stage::New, may_overtake: false }
     }
 
-    /// Returns whether calls are queued because the name has changed its holder.
-    pub(crate) fn is_rerouting(&self) -> bool {
+    /// Returns whether calls of the current task are queued because the name has changed its holder.
+    pub(crate) fn is_rerouting_own_calls(&self) -> bool {
         self.is_rerouting.load(Ordering::Acquire)
+            && self.state.lock().queue.as_ref().is_some_and(|queue| queue.has_calls_of_current_task())
     }
 
     /// Changes the state, and updates its copies.
@@ -387,9 +388,9 @@ mod tests {
         assert!(second.take_turn(NEW) == Err(Obstacle::EarlierCalls));
         assert!(first.take_turn(NEW).is_ok());
         first.note_sent();
-        assert!(order.is_rerouting() && second.take_turn(NEW).is_ok());
+        assert!(order.is_rerouting_own_calls() && second.take_turn(NEW).is_ok());
         second.note_sent();
-        assert!(!order.is_rerouting() && order.begin_call().take_turn(NEW).is_ok());
+        assert!(!order.is_rerouting_own_calls() && order.begin_call().take_turn(NEW).is_ok());
     }
 
     #[tokio::test]

@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message, MessageResult};
-use starling::{ActorEnv, BoxError, Node, Placement, RemoteActor, RemoteAddr, RemoteMessage, Snapshot, Threads};
+use starling::{
+    ActorEnv, BoxError, Node, Placement, RemoteActor, RemoteAddr, RemoteError, RemoteMessage, Snapshot, Threads,
+};
 
 use super::till::{Probe, assert_waits, leader, service, service_with_drain, until};
 use crate::common::{eventually, with_timeout};
@@ -46,6 +48,7 @@ enum Entry {
     Note(u32),
     /// Blocks the thread until the gate of this probe lets it pass.
     Block(String),
+    Panic,
     /// Only this is answered with the numbers.
     Read,
 }
@@ -57,6 +60,7 @@ impl Handler<Entry> for Journal {
         match entry {
             Entry::Note(number) => self.0.push(number),
             Entry::Block(probe) => futures::executor::block_on(tokio::task::unconstrained(Probe::of(&probe).hold())),
+            Entry::Panic => panic!("the test has asked for a panic"),
             Entry::Read => return MessageResult(self.0.clone()),
         }
         MessageResult(Vec::new())
@@ -141,6 +145,26 @@ async fn requests_that_a_cut_drain_returns_go_before_those_that_waited_for_the_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn requests_behind_a_panic_reach_the_restarted_actor_in_their_order() {
+    let leader = leader().await;
+    let (host, probe) = (service(&leader).await, Probe::of("panicking"));
+    let journal = spawn_journal(&leader, &host).await;
+    tokio::spawn(journal.send(Entry::Block("panicking".to_owned())).into_future());
+    probe.wait_until_held(1).await;
+    let panicking = tokio::spawn(journal.send(Entry::Panic).into_future());
+    until(|| host.actors().metrics()[0].mailbox_depth == 2).await;
+    let sender = journal.clone();
+    let calls = stream::iter(0..200).map(move |number| sender.send(Entry::Note(number)).into_future());
+    let calls = tokio::spawn(calls.buffered(50).map(Result::unwrap).count());
+    until(|| host.actors().metrics()[0].mailbox_depth == 52).await;
+
+    probe.gate.add_permits(1);
+    with_timeout(panicking).await.unwrap().unwrap_err();
+    with_timeout(calls).await.unwrap();
+    assert_has_numbers_below(&journal, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn more_calls_than_fit_the_window_keep_their_order() {
     const CALLS: u32 = 6_000;
     let leader = leader().await;
@@ -173,4 +197,23 @@ async fn a_waiting_call_that_is_not_polled_delays_later_ones_only_briefly() {
     with_timeout(journal.send(Entry::Note(0))).await.unwrap();
     with_timeout(neglected).await.unwrap();
     assert_has_numbers_below(&journal, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn do_send_is_refused_only_behind_the_waiting_calls_of_its_own_task() {
+    let leader = leader().await;
+    let journal = register_journal(&leader).await;
+    leader.actors().unregister("journal");
+    let mut waiting = journal.send(Entry::Note(1)).into_future();
+    assert!((&mut waiting).now_or_never().is_none());
+    let successor = leader.start_actor_on(Threads::Own, |_| Journal(Vec::new())).unwrap();
+    let successor = eventually(async || leader.register("journal", successor.clone()).await.ok()).await;
+
+    let from_other_task = successor.clone();
+    assert!(tokio::spawn(async move { from_other_task.do_send(Entry::Note(0)).is_ok() }).await.unwrap());
+    let refused = successor.do_send(Entry::Note(2)).unwrap_err();
+    assert!(matches!(refused.error, RemoteError::Full { .. }), "{}", refused.error);
+    with_timeout(waiting).await.unwrap();
+    assert!(successor.do_send(refused.message).is_ok());
+    assert_has_numbers_below(&journal, 3).await;
 }
