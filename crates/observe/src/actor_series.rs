@@ -3,17 +3,23 @@
 //! Prometheus reads every decrease of a counter as a reset. So no counter here is a sum over the actors that happen to
 //! exist: each node keeps its own counters, which outlive its actors.
 
+use std::collections::BTreeMap;
+
 use starling_actors::ActorState;
 use starling_actors::metrics::MetricsWriter;
 use starling_core::directory::LISTED_MAX;
 use starling_core::ids::NodeId;
 use starling_remote::ActorSeries;
 
-use crate::actors::{self, ActorRow, cumulative_counts, state_name};
+use crate::actors::{self, ActorRow, add_times, cumulative_counts, state_name};
 use crate::source::{DashboardSource, SourceError};
 
 /// The number of actors and groups whose restarts and mailbox depths have their own time series.
 const LABELLED_MAX: usize = 500;
+/// The number of actors and groups of all nodes whose counters have their own time series.
+const NAMED_COUNTERS_MAX: usize = 2000;
+/// The name of a series that has all actors of its type on its node.
+const ALL_ACTORS: &str = "*";
 /// The states of actors with names.
 const STATES: [ActorState; 5] =
     [ActorState::Registered, ActorState::Starting, ActorState::Running, ActorState::Waiting, ActorState::Stopping];
@@ -27,7 +33,7 @@ pub(crate) struct HostSeries {
 
 /// Asks the leader and all nodes, and returns the metrics in Prometheus' text format.
 pub(crate) async fn query_text(source: &dyn DashboardSource) -> Result<String, SourceError> {
-    let (rows, counts, hosts) =
+    let (rows, counts, mut hosts) =
         tokio::try_join!(actors::query_rows(source), source.actor_counts(), source.actor_series())?;
     let mut out = MetricsWriter::default();
     if let Some(counts) = counts.or_else(|| count_complete_list(&rows)) {
@@ -35,6 +41,7 @@ pub(crate) async fn query_text(source: &dyn DashboardSource) -> Result<String, S
     }
     write_restarts(&rows, &mut out);
     write_mailbox_depths(&rows, &mut out);
+    bound_series(&mut hosts);
     write_counters(&hosts, &mut out);
     Ok(out.into_text())
 }
@@ -78,6 +85,34 @@ fn write_mailbox_depths(rows: &[ActorRow], out: &mut MetricsWriter) {
     }
 }
 
+/// Keeps only the totals by type of the nodes with the most series, as far as the cluster exceeds its limit.
+///
+/// The totals have their own name. When a node crosses the limit, some series end and others begin, but none decreases.
+fn bound_series(hosts: &mut [HostSeries]) {
+    hosts.sort_by_key(|host| (host.series.len(), host.node));
+    let mut named = 0;
+    for host in hosts {
+        named += host.series.iter().filter(|series| !series.name.is_empty()).count();
+        if named > NAMED_COUNTERS_MAX {
+            host.series = totals_by_type(&host.series);
+        }
+    }
+}
+
+fn totals_by_type(all_series: &[ActorSeries]) -> Vec<ActorSeries> {
+    let mut totals = BTreeMap::new();
+    for ActorSeries { type_name, handled, handling_times, .. } in all_series {
+        let total = totals.entry(type_name).or_insert_with(|| ActorSeries {
+            name: ALL_ACTORS.to_owned(),
+            type_name: type_name.clone(),
+            ..ActorSeries::default()
+        });
+        total.handled = total.handled.saturating_add(*handled);
+        add_times(&mut total.handling_times, handling_times);
+    }
+    totals.into_values().collect()
+}
+
 fn write_counters(hosts: &[HostSeries], out: &mut MetricsWriter) {
     let node_ids: Vec<String> = hosts.iter().map(|host| host.node.to_string()).collect();
     let mut labelled = Vec::new();
@@ -110,4 +145,29 @@ fn labels<'a>(
     node_name: &'a str,
 ) -> [(&'static str, &'a str); 4] {
     [(if is_group { "group" } else { "actor" }, name), ("type", type_name), ("node", node_id), ("name", node_name)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes with these numbers of actors, each of which has handled two messages.
+    fn hosts(actor_counts: &[usize]) -> Vec<HostSeries> {
+        let series = |number| ActorSeries { name: format!("room-{number}"), handled: 2, ..ActorSeries::default() };
+        let host = |(number, actors): (u8, &usize)| HostSeries {
+            node: NodeId([number; 32]),
+            name: format!("node-{number}"),
+            series: (0..*actors).map(series).collect(),
+        };
+        (0..).zip(actor_counts).map(host).collect()
+    }
+
+    #[test]
+    fn a_large_cluster_has_a_bounded_number_of_series_that_count_every_message() {
+        let mut hosts = hosts(&[500, 500, 500, 500, 500, 3]);
+        bound_series(&mut hosts);
+        assert_eq!(hosts.iter().map(|host| host.series.len()).collect::<Vec<_>>(), [3, 500, 500, 500, 1, 1]);
+        assert_eq!((hosts[5].series[0].name.as_str(), hosts[5].series[0].handled), (ALL_ACTORS, 1000));
+        assert_eq!(hosts.iter().flat_map(|host| &host.series).map(|series| series.handled).sum::<u64>(), 2 * 2503);
+    }
 }

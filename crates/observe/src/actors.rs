@@ -52,9 +52,13 @@ impl Load {
     fn add(&mut self, mailbox_depth: u64, handled: u64, times: &HandlingTimes) {
         self.mailbox_depth = self.mailbox_depth.saturating_add(mailbox_depth);
         self.handled = self.handled.saturating_add(handled);
-        self.times.sum = self.times.sum.saturating_add(times.sum);
-        self.times.counts.iter_mut().zip(times.counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+        add_times(&mut self.times, times);
     }
+}
+
+pub(crate) fn add_times(total: &mut HandlingTimes, times: &HandlingTimes) {
+    total.sum = total.sum.saturating_add(times.sum);
+    total.counts.iter_mut().zip(times.counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
 }
 
 /// The upper bound of each bucket but the last, with the number of messages up to it.
