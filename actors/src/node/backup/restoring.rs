@@ -131,16 +131,16 @@ fn check_can_replace(backup: &Path, origin: &BackupOrigin) -> Result<(), BackupE
 /// Moves the unpacked state into the data directory. The quorum comes last, so that a crash never leaves a cluster
 /// that lacks its snapshots or admits a revoked ticket.
 fn put_in_place(partial: &Path, data_dir: &Path, revoked: &[TicketId]) -> Result<(), BackupError> {
+    if !revoked.is_empty() {
+        let access = data_dir.join(ACCESS_FILE);
+        add_revocations(&access, revoked).map_err(file_error(&access))?;
+    }
     let (unpacked, snapshots) = (partial.join(SNAPSHOTS_FOLDER), data_dir.join(SNAPSHOTS_FOLDER));
     if unpacked.exists() {
         match fs::rename(&unpacked, &snapshots) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => return Err(occupied_error(data_dir)),
             moved => moved.and_then(|()| whole_file::sync_directory(data_dir)).map_err(file_error(&snapshots))?,
         }
-    }
-    if !revoked.is_empty() {
-        let access = data_dir.join(ACCESS_FILE);
-        add_revocations(&access, revoked).map_err(file_error(&access))?;
     }
     let quorum = data_dir.join(QUORUM_DIRECTORY);
     fs::rename(partial, &quorum).and_then(|()| whole_file::sync_directory(data_dir)).map_err(file_error(&quorum))

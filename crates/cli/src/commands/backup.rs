@@ -10,6 +10,7 @@ use crate::cluster::connection::ConnectionOptions;
 use crate::error::CliError;
 use crate::output::print::print;
 use crate::process::runtime::block_on;
+use crate::process::signals::StopSignals;
 
 /// The options of `node backup`.
 #[derive(Debug, Args)]
@@ -48,7 +49,12 @@ pub(crate) struct RecoverOptions {
 pub(crate) fn back_up(file: &Path, connection: &ConnectionOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(connection).await?;
-        let written = backup::create(&cluster, file).await;
+        let mut signals = StopSignals::listen()?;
+        // Dropping the backup deletes its unfinished file.
+        let written = tokio::select! {
+            written = backup::create(&cluster, file) => written.map_err(CliError::from),
+            () = signals.next() => Err(CliError::BackupStopped),
+        };
         cluster.shutdown().await;
         print(format_args!("wrote {} to {}", bytesize::ByteSize(written?), file.display()))
     })

@@ -113,6 +113,8 @@ pub(crate) enum CliError {
     Actors(#[from] ActorsError),
     #[error("{}", sanitize(&.0.to_string()))]
     Backup(#[from] starling_actors::backup::BackupError),
+    #[error("the backup was stopped by a signal before it was complete")]
+    BackupStopped,
     #[cfg(feature = "entities")]
     #[error(transparent)]
     Entities(#[from] starling_entities::AdminError),
@@ -217,6 +219,7 @@ impl CliError {
             | CliError::Client(_)
             | CliError::Actors(_)
             | CliError::Backup(_)
+            | CliError::BackupStopped
             | CliError::Files(_)
             | CliError::Result(_)
             | CliError::Interrupted
