@@ -126,6 +126,8 @@ impl QuorumMember {
             let alternative = if may_start_anew { ", or give another --data-dir for a new cluster" } else { "" };
             tracing::warn!("nobody leads yet: start more of the cluster's voters{alternative}");
         }
+        // The program may issue a ticket as soon as its node has started.
+        self.report_lineage();
         Ok(())
     }
 

@@ -96,7 +96,9 @@ async fn a_revoked_holder_is_dismissed_and_every_node_refuses_it() {
 async fn every_node_checks_the_binding_and_disconnects_holders_when_its_cluster_changes() {
     let secret = ClusterSecret::generate();
     let scheduler = NodeSetup::scheduler().secret(&secret).start().await;
-    let issue = |node: &Node| node.mesh.issue_ticket(&secret, TicketRole::Client, Duration::from_hours(1), &[node.addr()]);
+    let issue =
+        |node: &Node| node.mesh.issue_ticket(&secret, TicketRole::Client, Duration::from_hours(1), &[node.addr()]);
+    wait_until("the first view of the members", || !scheduler.mesh.members().is_empty()).await;
     assert_eq!(issue(&scheduler), Err(TicketError::NoClusterYet));
     scheduler.mesh.set_lineage(Some([1; 4]));
     let member = NodeSetup::default().secret(&secret).start().await;
