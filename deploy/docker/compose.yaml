@@ -59,7 +59,7 @@ services:
     command:
       - --role=worker
       - --join=scheduler
-      - --listen=0.0.0.0:8786
+      - --listen=:8786
       - --python=/usr/local/bin/python3
       - --memory-limit=${MEMORY_LIMIT:-2GiB}
     depends_on:

@@ -16,7 +16,7 @@ starling_data_file: "{{ starling_data_directory }}/{{ starling_data_url | urlspl
 starling_master: "{{ hostvars[groups['master'][0]] }}"
 starling_addresses: >-
   {{
-    [starling_master_address] if starling_master_address else
+    [starling_master_address | trim('[]')] if starling_master_address else
     [starling_master.ansible_facts.default_ipv4.address | default(''),
      starling_master.ansible_host | default(groups['master'][0])] | reject('equalto', '') | unique
   }}
