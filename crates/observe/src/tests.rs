@@ -448,7 +448,7 @@ async fn on_localhost_only_the_token_is_admitted_and_a_wrong_one_waits() {
     let secret = ClusterSecret::generate();
     let (cluster, listen) = (FakeCluster { has_leader: true }, SocketAddr::from(([127, 0, 0, 1], 0)));
     let dashboard =
-        Dashboard::of_source(Box::new(cluster), listen, Some(TokenSource::Fixed(secret.clone())).await.unwrap();
+        Dashboard::of_source(Box::new(cluster), listen, Some(TokenSource::Fixed(secret.clone()))).await.unwrap();
     let status_with = async |header: String| {
         let mut stream = TcpStream::connect(dashboard.addr()).await.unwrap();
         let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
