@@ -168,8 +168,8 @@ impl<A: Actor> RemoteAddr<A> {
     /// starts a lookup, so that later calls reach a holder on another node.
     ///
     /// # Errors
-    /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full, or that calls which
-    /// have waited for a move are still queued. [`RemoteError::Undelivered`] means that earlier messages were lost, and
+    /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full, or that earlier
+    /// calls of this task still wait after a move. [`RemoteError::Undelivered`] means that earlier messages were lost, and
     /// [`RemoteError::Stopped`] that the actor has stopped. Any other error says why the message cannot be queued.
     pub fn do_send<M: RemoteMessage>(&self, message: M) -> Result<(), Refused<M>>
     where

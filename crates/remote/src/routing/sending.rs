@@ -99,8 +99,8 @@ impl Address {
     pub(crate) fn do_send<M: RemoteMessage>(self: &Arc<Self>, message: M, find: FindEnqueue) -> Result<(), Refused<M>> {
         let full_error = || RemoteError::Full { actor: self.label(), window: WINDOW };
         let queued = match self.try_route() {
-            // The message would overtake the calls that have waited for this holder.
-            Ok(_) if self.send_order().is_ok_and(|order| order.is_rerouting()) => Err(full_error()),
+            // The message would overtake its sender's calls that have waited for this holder.
+            Ok(_) if self.send_order().is_ok_and(|order| order.is_rerouting_own_calls()) => Err(full_error()),
             Ok(Route::Local(hosted)) => match find(&hosted) {
                 Some(enqueue) if hosted.local.try_acquire() => {
                     self.tell_local(&hosted, enqueue, message);
@@ -203,11 +203,11 @@ impl Address {
                 place.note_sent();
                 let actors = self.actors()?;
                 let _wait = actors.waits().note_wait((actors.node(), hosted.id), WaitKind::Answer);
-                let status = hosted.is_spawned().then(|| hosted.status.clone());
+                let gate = hosted.is_spawned().then(|| hosted.status.holding_gate().cloned()).flatten();
                 drop(hosted);
                 reply_rx.await.map_err(|_| {
                     *message = return_rx.and_then(|mut return_rx| return_rx.try_recv().ok());
-                    match status.as_ref().and_then(|status| status.storage_problem()) {
+                    match gate.as_ref().and_then(|gate| gate.problem()) {
                         Some(problem) if message.is_none() => self.not_stored_error(problem),
                         _ => self.stopped_error(),
                     }
