@@ -7,21 +7,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The names of Starling's files and subdirectories in a data directory.
-const OWN_NAMES: &[&str] = &[
-    "access",
-    "addresses",
-    "cluster",
-    "founded",
-    "identity",
-    "lock",
-    "machine",
-    "peers",
-    "quorum",
-    "quorum.partial",
-    "snapshots",
-    "superseded",
-];
+/// The names of Starling's files in a data directory.
+const OWN_FILES: &[&str] =
+    &["access", "addresses", "cluster", "founded", "identity", "lock", "machine", "peers", "superseded"];
+/// The names of Starling's subdirectories in a data directory.
+const OWN_DIRECTORIES: &[&str] = &["quorum", "quorum.partial", "snapshots"];
 
 /// The permission bits of the group and of all other users.
 const OTHERS_BITS: u32 = 0o077;
@@ -30,10 +20,15 @@ const OTHERS_BITS: u32 = 0o077;
 /// modes, so a failure is only logged.
 pub(super) fn restrict_own_files(directory: &Path) {
     let mut first_error = None;
-    for name in OWN_NAMES {
+    for name in OWN_FILES.iter().chain(OWN_DIRECTORIES) {
         let path = directory.join(name);
         // A link is followed here, since the node itself follows it, as to a log on another disk.
-        match fs::metadata(&path).and_then(|metadata| restrict_tree(&path, &metadata)) {
+        let restricted = fs::metadata(&path).and_then(|metadata| {
+            // A directory with the name of one of Starling's files is the operator's, and so is the reverse.
+            let is_own = metadata.is_dir() == OWN_DIRECTORIES.contains(name);
+            if is_own { restrict_tree(&path, &metadata) } else { Ok(()) }
+        });
+        match restricted {
             Err(error) if error.kind() != io::ErrorKind::NotFound => first_error = first_error.or(Some((path, error))),
             _ => {}
         }
@@ -76,7 +71,7 @@ mod tests {
     fn only_starlings_own_files_become_private() {
         let temp_dir = tempfile::tempdir().unwrap();
         let path = |name| temp_dir.path().join(name);
-        for name in ["", "quorum", "photos"] {
+        for name in ["", "quorum", "photos", "cluster"] {
             fs::create_dir_all(path(name)).unwrap();
             set_mode(&path(name), 0o755);
         }
@@ -89,7 +84,7 @@ mod tests {
         restrict_own_files(temp_dir.path());
 
         assert_eq!(["quorum", "quorum/log", "lock"].map(|name| mode(&path(name))), [0o700, 0o600, 0o600]);
-        assert_eq!(["", "photos", "notes.txt"].map(|name| mode(&path(name))), [0o755, 0o755, 0o664]);
+        assert_eq!(["", "photos", "cluster", "notes.txt"].map(|name| mode(&path(name))), [0o755, 0o755, 0o755, 0o664]);
     }
 
     #[test]
