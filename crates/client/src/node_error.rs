@@ -48,7 +48,8 @@ pub enum NodeError {
     /// The node would listen at this address, which other machines can reach, and has no secret.
     #[error(
         "a node that listens on {0} needs a secret, or anybody who can reach it could run code: set `NodeConfig::secret`, \
-         as to `ClusterSecret::find(None, None)?.0`, or start it with `MeshOptions::insecure` to admit everybody"
+         for example to `Some(ClusterSecret::find(None, None)?.0)`, or start it with `MeshOptions::insecure` to admit \
+         everybody"
     )]
     NoSecret(Multiaddr),
     /// The node has no secret of its own, and the user's default secret is missing or unusable.

@@ -37,7 +37,8 @@ pub fn for_connecting(addrs: &[Multiaddr]) -> Result<ClusterSecret, SecretError>
 /// The secret of a node that joins at these addresses.
 ///
 /// # Errors
-/// The secret is unusable, or there is none and the cluster is on another machine.
+/// The secret is unusable, only the machine has one and this user may not read it, or there is none and the cluster is
+/// on another machine.
 pub fn for_joining(addrs: &[Multiaddr]) -> Result<ClusterSecret, SecretError> {
     match for_connecting(addrs) {
         // The cluster's first node may start later, and then finds the same secret.
@@ -71,7 +72,7 @@ pub fn for_new_cluster() -> Result<ClusterSecret, SecretError> {
 /// True if the error means that this user has no secret, and not that an existing one is unusable.
 fn is_absent(error: &SecretError) -> bool {
     match error {
-        SecretError::Missing { .. } | SecretError::NotAllowed { .. } | SecretError::NoHome => true,
+        SecretError::Missing { .. } | SecretError::NoHome => true,
         SecretError::Io { path, .. } => !path.exists(),
         _ => false,
     }
