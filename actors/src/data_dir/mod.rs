@@ -6,6 +6,7 @@ mod cluster;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 pub(crate) mod joining;
+pub(crate) mod lease_holders;
 mod machine;
 pub(crate) mod peers;
 mod privacy;
@@ -27,7 +28,7 @@ use tokio::time::{Instant, sleep};
 use self::addresses::RecordedAddresses;
 pub(crate) use self::cluster::{ClusterLabel, has_state};
 use self::joining::RunningCluster;
-pub use self::skipped::SkippedDirectory;
+pub use self::skipped::{SkipReason, SkippedDirectory};
 
 /// The location of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,15 +88,10 @@ impl DataDir {
     }
 
     /// The candidates without the default directories that are superseded.
-    fn usable_candidates(
-        &self,
-        label: Option<&ClusterLabel>,
-        running: Option<&RunningCluster>,
-        has_join: bool,
-    ) -> Vec<PathBuf> {
+    fn usable_candidates(&self, label: Option<&ClusterLabel>, running: Option<&RunningCluster>) -> Vec<PathBuf> {
         let mut candidates = self.candidates(label, running);
         if let Some(label) = label {
-            candidates.retain(|path| !superseded::applies_to(path, has_join));
+            candidates.retain(|path| !superseded::is_marked(path));
             if candidates.is_empty() {
                 candidates.extend(joining::unused_tagged_path(label, self.path()));
             }
@@ -157,11 +153,10 @@ pub(crate) async fn claim_with_retry(
     directory: &DataDir,
     cluster: Option<&ClusterLabel>,
     running: Option<&RunningCluster>,
-    has_join: bool,
 ) -> Result<ClaimedDirectory, DataError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match claim(directory, cluster, running, has_join) {
+        match claim(directory, cluster, running) {
             Err(DataError::InUse(_)) if Instant::now() < deadline => sleep(LOCK_RETRY_INTERVAL).await,
             outcome => return outcome,
         }
@@ -173,9 +168,8 @@ fn claim(
     directory: &DataDir,
     cluster: Option<&ClusterLabel>,
     running: Option<&RunningCluster>,
-    has_join: bool,
 ) -> Result<ClaimedDirectory, DataError> {
-    let candidates = directory.usable_candidates(cluster, running, has_join);
+    let candidates = directory.usable_candidates(cluster, running);
     match directory {
         DataDir::At(path) => claim_at(candidates.first().unwrap_or(path)),
         DataDir::FirstFree(base) => {
@@ -251,7 +245,7 @@ mod tests {
     use super::*;
 
     fn claim(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
-        super::claim(directory, None, None, false)
+        super::claim(directory, None, None)
     }
 
     #[test]

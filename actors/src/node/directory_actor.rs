@@ -41,7 +41,7 @@ pub(crate) enum DirectoryInput {
     NodeDown { node: NodeId, has_left: bool },
     /// An earlier leader lists the nodes that had names at the end of its term.
     LeaseHolders { term: Term, nodes: Vec<NodeId> },
-    /// This node's quorum has shut down. The reply is the task that sends its list of lease holders, if there is one.
+    /// This node's quorum has shut down. The reply is the task that passes its list of lease holders on, if any.
     Leave { reply: oneshot::Sender<Option<JoinHandle<()>>> },
     /// Asks for the term, and whether the actor of this name is starting for the first time. Only a leader replies.
     DescribeStart { name: String, reply: oneshot::Sender<(LeaderTerm, bool)> },
@@ -92,7 +92,7 @@ struct LeadingDirectory {
 
 impl DirectoryActor {
     /// Creates the actor. Its proposals run on `runtime`.
-    pub(crate) fn new(inbox: Inbox<DirectoryInput>, runtime: Handle) -> DirectoryActor {
+    pub(super) fn new(inbox: Inbox<DirectoryInput>, runtime: Handle, lease_holders: LeaseHolders) -> DirectoryActor {
         DirectoryActor {
             leader_state: None,
             inbox,
@@ -101,7 +101,7 @@ impl DirectoryActor {
             links: HashMap::new(),
             next_link: 0,
             effects: Effects::default(),
-            lease_holders: LeaseHolders::default(),
+            lease_holders,
         }
     }
 
@@ -262,7 +262,7 @@ impl NodeActor for DirectoryActor {
             DirectoryInput::Leave { reply } => {
                 self.end_term();
                 // An error means that the node has stopped waiting.
-                let _ = reply.send(self.lease_holders.take_sending());
+                let _ = reply.send(self.lease_holders.leave(&self.runtime));
             }
             DirectoryInput::DescribeStart { name, reply } => {
                 if let Some(LeadingDirectory { machine, term, .. }) = &self.leader_state {
@@ -354,7 +354,7 @@ pub(crate) async fn restore(inbox: &Inbox<DirectoryInput>, name: String) -> Opti
     Some(outcome.map(drop))
 }
 
-/// Waits until a node that has led has told its successor which nodes have names. Its quorum must have shut down.
+/// Waits until a node that has led has passed on which nodes have names. Its quorum must have shut down.
 pub(crate) async fn leave(inbox: &Inbox<DirectoryInput>) {
     let (reply, sending) = oneshot::channel();
     inbox.push(DirectoryInput::Leave { reply });

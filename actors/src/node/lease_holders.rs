@@ -1,8 +1,10 @@
 //! Passes the list of the nodes with names from one leader to the next.
 //!
 //! A new directory gives away no name while an earlier lease may cover it. With the list, it waits only for the reports
-//! of those nodes. Without it, as after a crash, it waits until all leases have expired.
+//! of those nodes. Without it, as after a crash, it waits until all leases have expired. A leader that shuts down without
+//! a successor leaves the list in its data directory.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -14,13 +16,14 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::leader_term::LeaderTerm;
+use crate::data_dir::lease_holders;
 
 /// The longest wait for a voter to take the list.
 const SEND_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lists of the nodes with names that a node has from the end of a term.
-#[derive(Default)]
 pub(super) struct LeaseHolders {
+    data_dir: Option<PathBuf>,
     /// The latest list, with its term.
     latest: Option<(Term, Vec<NodeId>)>,
     /// This node's own list, until it is sent.
@@ -35,6 +38,12 @@ struct UnsentList {
 }
 
 impl LeaseHolders {
+    /// Begins with the list that the node has left in its data directory, if there is one.
+    pub(super) fn load(data_dir: Option<&Path>) -> LeaseHolders {
+        let latest = data_dir.and_then(lease_holders::take);
+        LeaseHolders { data_dir: data_dir.map(Path::to_owned), latest, unsent: None, sending: None }
+    }
+
     /// Keeps the list of a term that this node has ended.
     pub(super) fn record_own(&mut self, term: LeaderTerm, mesh: Mesh, nodes: Vec<NodeId>) {
         self.record(term.id, nodes.clone());
@@ -66,9 +75,16 @@ impl LeaseHolders {
         }
     }
 
-    /// The task that sends the list, for a node that is about to leave.
-    pub(super) fn take_sending(&mut self) -> Option<JoinHandle<()>> {
-        self.sending.take()
+    /// Stores the list if no later term has begun. Returns the task that stores or sends it. The quorum must have shut
+    /// down, so that this node grants no further lease.
+    pub(super) fn leave(&mut self, runtime: &Handle) -> Option<JoinHandle<()>> {
+        let Some((list, directory)) = self.unsent.take().zip(self.data_dir.clone()) else { return self.sending.take() };
+        let (term, nodes) = (list.term.id, list.nodes);
+        Some(runtime.spawn_blocking(move || {
+            if let Err(error) = lease_holders::write(&directory, term, &nodes) {
+                tracing::warn!(%error, "could not store the list of the nodes with names, so the next start waits longer");
+            }
+        }))
     }
 }
 

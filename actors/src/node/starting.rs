@@ -33,6 +33,7 @@ use super::handle::{NodeHandle, ResourcesOwner};
 use super::join_retries::JoinRetries;
 use super::leader_health::LeaderHealth;
 use super::leadership::{LeaderInboxes, Leadership};
+use super::lease_holders::LeaseHolders;
 use super::link_acceptor::LinkAcceptor;
 use super::node_secret;
 use super::older_directories::OlderDirectories;
@@ -446,7 +447,9 @@ impl Startup {
                 .push(spawn(default_directory::record_bootstrap_time(claimed.path.clone(), member.quorum.clone())));
         }
         self.has_resumed = !member.quorum.is_new();
-        let leadership = prepare_to_lead(&self.host, &self.config, &self.options, &self.mesh, &self.leaders, &member)?;
+        let lease_holders = LeaseHolders::load(self.claimed.as_ref().map(|claimed| claimed.path.as_path()));
+        let leadership =
+            prepare_to_lead(&self.host, &self.config, &self.options, &self.mesh, &self.leaders, &member, lease_holders)?;
         self.inboxes = Some(leadership.inboxes.clone());
         self.quorum_member = Some(member);
         self.tasks.push(spawn(leadership.run()));
@@ -742,6 +745,7 @@ fn prepare_to_lead(
     mesh: &Mesh,
     leaders: &Leaders,
     quorum_member: &QuorumMember,
+    lease_holders: LeaseHolders,
 ) -> Result<Leadership, NodeError> {
     if let Some(record) = &config.record {
         recorder::check(&record.path)?;
@@ -757,7 +761,7 @@ fn prepare_to_lead(
     let runtime = tokio::runtime::Handle::current();
     let directory = host.spawn("directory", INBOX_FULL, {
         let runtime = runtime.clone();
-        move |inbox| DirectoryActor::new(inbox, runtime)
+        move |inbox| DirectoryActor::new(inbox, runtime, lease_holders)
     })?;
     let spans = Spans::installed();
     let scheduler = host.spawn("scheduler", INBOX_FULL, move |inbox| SchedulerActor::new(inbox, runtime, spans))?;

@@ -2,7 +2,7 @@
 //!
 //! A client's job and its coordination session each use a [`LeaderSearch`]. Workers and the directory link have their
 //! own search loops, because they retry forever. A worker backs off, and meanwhile dials its join addresses. The
-//! directory link suspends the node's named actors if its search takes too long.
+//! node's named actors pause if the search of the directory link takes too long.
 
 use std::time::Duration;
 

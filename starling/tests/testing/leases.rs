@@ -119,11 +119,28 @@ async fn is_stopping(node: &Node, name: &str) -> bool {
     actors.iter().any(|actor| actor.name == name && actor.state == ActorState::Stopping)
 }
 
-/// Cuts a node off that has an actor with a long backlog, and one with a timer.
+/// Waits until the timers of a spawned actor and of one from `lookup_or_start` fire on another node than `host`.
+async fn wait_for_successors(other: &Node, host: NodeId, [spawned, started]: [&str; 2]) {
+    eventually(async || {
+        start_witness(other, started).await;
+        [spawned, started].iter().all(|name| activity(name).iter().any(|node| *node != host))
+    })
+    .await;
+}
+
+fn assert_one_change_of_holder(name: &str, first: NodeId) {
+    let mut holders = activity(name);
+    holders.dedup();
+    assert!(holders.len() == 2 && holders[0] == first, "{name} was active on {holders:?}");
+}
+
+/// Cuts a node off that has an actor with a long backlog, and two with timers.
 async fn check_isolation(cluster: &TestCluster, host: usize, other: usize, prefix: &str) {
     let (busy_name, timer_name) = (format!("{prefix} busy"), format!("{prefix} timer"));
     let (host_node, other_node) = (cluster.node(host), cluster.node(other));
     other_node.spawn::<Witness>(&timer_name, ()).placement(Placement::Near(host_node.id())).await.unwrap();
+    let started_name = format!("{prefix} started timer");
+    let started = start_witness(host_node, &started_name).await.unwrap();
     let busy = start_witness(host_node, &busy_name).await.unwrap();
     for _ in 0..4_000 {
         busy.tell(Work(50)).await.unwrap();
@@ -135,16 +152,15 @@ async fn check_isolation(cluster: &TestCluster, host: usize, other: usize, prefi
         successor.send(Work(0)).deadline(Duration::from_millis(300)).await.is_ok()
     })
     .await;
-    eventually(async || activity(&timer_name).iter().any(|node| *node != host_node.id())).await;
+    wait_for_successors(other_node, host_node.id(), [&timer_name, &started_name]).await;
     cluster.heal(host);
 
     assert_eq!(busy.end_reason().await, Ok(EndReason::NameLost));
     let flushed = busy.flush().await;
     assert!(matches!(flushed, Err(RemoteError::Undelivered { .. })), "{flushed:?}");
-    for name in [busy_name, timer_name] {
-        let mut holders = activity(&name);
-        holders.dedup();
-        assert!(holders.len() == 2 && holders[0] == host_node.id(), "{name} was active on {holders:?}");
+    assert_eq!(started.end_reason().await, Ok(EndReason::NameLost));
+    for name in [busy_name, timer_name, started_name] {
+        assert_one_change_of_holder(&name, host_node.id());
     }
 }
 
@@ -158,6 +174,39 @@ async fn the_actors_of_an_isolated_follower_pause_before_their_successors_start(
 async fn the_actors_of_an_isolated_leader_pause_before_their_successors_start() {
     let (cluster, [leader, _, other]) = three_voters().await;
     check_isolation(&cluster, leader, other, "leader").await;
+}
+
+#[tokio::test]
+async fn the_timers_of_a_paused_actor_do_not_fire_when_its_node_shuts_down() {
+    let (mut cluster, [_, host, other]) = three_voters().await;
+    let (names, host_id) = (["leaving spawned timer", "leaving started timer"], cluster.node(host).id());
+    cluster.node(other).spawn::<Witness>(names[0], ()).placement(Placement::Near(host_id)).await.unwrap();
+    start_witness(cluster.node(host), names[1]).await.unwrap();
+    eventually(async || names.iter().all(|name| !activity(name).is_empty())).await;
+
+    cluster.isolate(host);
+    wait_for_successors(cluster.node(other), host_id, names).await;
+    cluster.shutdown(host).await;
+    names.into_iter().for_each(|name| assert_one_change_of_holder(name, host_id));
+}
+
+#[tokio::test]
+async fn the_names_of_a_killed_node_are_granted_without_an_error() {
+    let (mut cluster, [leader, host, _]) = three_voters().await;
+    let node = cluster.node(host);
+    node.register("registered", node.start_actor(|_| Counter(1)).unwrap()).await.unwrap();
+    node.handle().lookup_or_start("started", Threads::Shared, |_| Counter(1)).await.unwrap();
+    let host_id = node.id();
+    cluster.kill(host).await;
+    let node = cluster.node(leader);
+    eventually(async || node.mesh().member(host_id).is_none()).await;
+
+    let handle = node.handle();
+    let (registered, started) = tokio::join!(
+        node.register("registered", node.start_actor(|_| Counter(2)).unwrap()),
+        handle.lookup_or_start("started", Threads::Shared, |_| Counter(3)),
+    );
+    assert_eq!((registered.unwrap().send(Add(0)).await, started.unwrap().send(Add(0)).await), (Ok(2), Ok(3)));
 }
 
 #[tokio::test]

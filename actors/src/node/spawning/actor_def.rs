@@ -138,9 +138,14 @@ fn start<A: RemoteActor>(
     guard.disarm();
     let driver = create_driver(actor);
     let gate = driver.as_ref().map(|driver| driver.gate().clone());
+    let forced_end = actors.lease_of(actor).wait_for_forced_end();
     let stopped = async move {
-        // An error means that the node has shut down.
-        let _ = stop.wait_for(|stop| *stop).await;
+        tokio::select! {
+            biased;
+            // An error means that the node has shut down.
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = forced_end => {}
+        }
     };
     context.spawn(wrap_future::<_, A>(stopped).map(move |(), actor: &mut A, context: &mut Context<A>| {
         if let Some(gate) = gate {

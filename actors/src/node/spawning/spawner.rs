@@ -174,7 +174,6 @@ impl Spawner {
         };
         let is_final = match &result {
             Ok(Ending::NotStored(problem)) => {
-                tracing::error!(actor = name, problem, "the state of an actor cannot be stored, so the actor restarts");
                 let outcome = Err(format!("{STATE_NOT_STORED}{problem}"));
                 request.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
                 // A leader of protocol 15 ignores that report, and restarts the actor after this one.
@@ -254,12 +253,18 @@ impl Spawner {
         tracing::info!(actor = name, type_name = spec.type_name, "a spawned actor runs");
         directory.report(FromNode::Started { name: name.clone(), incarnation, outcome: Ok(actor) });
         actors.confirm_start(actor);
+        let lease = actors.lease_of(actor);
         let ending = async {
-            tokio::select! {
+            let end = tokio::select! {
                 // If its thread ends, the sender is dropped.
                 end = end_rx => end.unwrap_or(End::Panicked),
                 () = drain_on_request(request, actor) => End::Stopped,
+            };
+            // A paused actor ends as soon as its drain cuts it, which must not count as stopping itself.
+            if lease.is_cut() && request.drain.borrow().is_some() {
+                stop.send_replace(true);
             }
+            end
         };
         let ending = match replicator.zip(driver) {
             None => Ending::Ended(ending.await),
@@ -300,14 +305,18 @@ impl Spawner {
         let is_stored = replicator.finish().await;
         let stored = *stored.borrow();
         driver.release_last(stored).await;
-        if *request.stop.borrow() {
-            return Ending::Ended(end);
-        }
+        let was_stopped = *request.stop.borrow();
         if let Some(problem) = driver.gate().problem() {
-            return Ending::NotStored(problem.to_owned());
+            let actor = &request.spec.name;
+            tracing::error!(
+                actor,
+                problem,
+                "the state of an actor cannot be stored, so it returns to its last snapshot"
+            );
+            return if was_stopped { Ending::Ended(end) } else { Ending::NotStored(problem.to_owned()) };
         }
         // No snapshot can follow a future in which the actor stops itself, but its state is deleted anyway.
-        if is_stored && end == End::Stopped && request.spec.restart != Restart::Always {
+        if is_stored && !was_stopped && end == End::Stopped && request.spec.restart != Restart::Always {
             driver.release_all().await;
         }
         Ending::Ended(end)
@@ -427,6 +436,8 @@ async fn run(
             let gate = driver.as_ref().map(|driver| driver.gate().clone());
             drop(created_tx.send(Ok((actor, driver))));
             let outcome = AssertUnwindSafe(&mut running).catch_unwind().await;
+            // Dropping the context polls it once more, and `stopping` may then let it handle further messages.
+            gate.iter().for_each(|gate| gate.stop_snapshots());
             match &outcome {
                 Err(panic) => actors.set_end_reason(actor, EndReason::from_panic(&**panic)),
                 Ok(()) if let Some(problem) = gate.as_ref().and_then(|gate| gate.problem()) => {

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::thread::ThreadId;
 
 use actix::dev::channel::AddressReceiver;
-use actix::{Actor, Arbiter, ArbiterHandle, Context, System};
+use actix::fut::{ActorFutureExt, wrap_future};
+use actix::{Actor, ActorContext, Arbiter, ArbiterHandle, AsyncContext, Context, System};
 use futures::future::LocalBoxFuture;
 use starling_remote::{ActorLease, contain_panic};
 use tokio::runtime::Runtime;
@@ -101,6 +102,10 @@ impl ActorThreads {
     ) -> io::Result<()> {
         let create = move || -> LocalBoxFuture<'static, ()> {
             let mut context = Context::with_receiver(mailbox);
+            if let Some(lease) = &lease {
+                let forced_end = wrap_future::<_, A>(lease.clone().wait_for_forced_end());
+                context.spawn(forced_end.map(|(), _, context: &mut Context<A>| context.stop()));
+            }
             let actor = create_actor(&mut context);
             let running = context.into_future(actor);
             match (threads, lease) {

@@ -2,6 +2,7 @@
 //!
 //! A node's actors pause [`LEASE_US`](super::LEASE_US) after it sent the last renewal that was granted. The directory
 //! keeps the node's names for [`GRACE_US`] after it received that renewal, unless the node has announced its departure.
+//! A claim to the name of a node that seems dead waits until that time is over, or the node is back.
 //!
 //! A new directory inherits the leases of its predecessors. Until each node that may have one has reported its names, or
 //! [`GRACE_US`] have passed, it gives away no name. Meanwhile it grants no lease to a node whose own had expired, since
@@ -10,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::spawned::EndCause;
-use super::{Ask, Directory, Effects, GRACE_US, KnownNode, LinkId, Renewal, ToNode};
+use super::{Ask, Directory, Effects, GRACE_US, HeldName, KnownNode, LinkId, Renewal, ToNode};
 use crate::ids::{NodeId, Time};
 
 /// The time that a node of protocol 15 keeps its names without a link, in microseconds. It suspends its actors 4 s after
@@ -70,9 +71,9 @@ impl InheritedLeases {
         self.settled.insert(node);
     }
 
-    /// Takes the previous leader's list of the nodes with names.
+    /// Takes the previous leader's list of the nodes with names. The leases of other nodes cover nothing.
     pub(super) fn complete(&mut self, holders: Vec<NodeId>) {
-        self.awaited.extend(holders.into_iter().filter(|node| !self.settled.contains(node)));
+        self.awaited = holders.into_iter().filter(|node| !self.settled.contains(node)).collect();
         self.are_all_known = true;
     }
 
@@ -138,6 +139,7 @@ impl Directory {
             self.on_unlinked(now, link);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return };
+        node.is_down = true;
         if node.lease.standing != Standing::Unleased {
             node.kept_until = Some(node.lease.ends_at);
         }
@@ -161,13 +163,14 @@ impl Directory {
     }
 
     /// Weighs a reported name by its node's lease. A node with a valid lease takes it from one whose lease had expired.
-    pub(super) fn weigh_reported_name(&mut self, now: Time, id: NodeId, name: &str, effects: &mut Effects) {
+    pub(super) fn weigh_reported_name(&mut self, now: Time, id: NodeId, reported: &HeldName, effects: &mut Effects) {
+        let name = reported.name.as_str();
         let (Some(inherited), Some(node)) = (&mut self.inherited, self.nodes.get_mut(&id)) else { return };
         if matches!(node.lease.standing, Standing::Expired | Standing::ExpiredWithNames) {
             node.lease.standing = Standing::ExpiredWithNames;
             return;
         }
-        if self.spawned.contains_key(name) {
+        if self.spawned.get(name).zip(reported.spawned).is_some_and(|(spawned, (id, _))| spawned.spec.id == id) {
             inherited.located.insert(name.to_owned());
         }
         let rival = self.registered.get(name).or_else(|| self.draining_holder(name));
@@ -197,6 +200,18 @@ impl Directory {
                 Ask::Spawn(spec) => is_unlocated(&spec.name),
                 Ask::Claim { name, .. } | Ask::Stop(name) | Ask::StopSpec { name, .. } => is_unlocated(name),
             }
+    }
+
+    /// Returns whether a request needs a name that becomes free soon, unless its holder's node comes back. A program that
+    /// is started again after a crash must not find its own name taken.
+    pub(super) fn awaits_lost_holder(&self, request: &Ask) -> bool {
+        let name = match request {
+            Ask::Claim { name, .. } => name,
+            Ask::Spawn(spec) => &spec.name,
+            Ask::Find(_) | Ask::FindSpec(_) | Ask::List | Ask::Stop(_) | Ask::StopSpec { .. } => return false,
+        };
+        let holder = self.registered.get(name).or_else(|| self.draining_holder(name));
+        holder.and_then(|holder| self.nodes.get(&holder.node)).is_some_and(|node| node.is_down)
     }
 
     /// Resumes what has waited for the inherited leases, once none can cover an unreported name.

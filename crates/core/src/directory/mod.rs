@@ -149,7 +149,7 @@ pub struct Directory {
     failed: VecDeque<(String, String)>,
     /// A copy of the ledger's list.
     given_up: Vec<Arc<GivenUpActor>>,
-    /// The requests that wait for the end of the recovery, or of the inherited leases.
+    /// The requests that wait for the end of the recovery, or of a lease.
     pending: Vec<(ReplyTo, Ask)>,
 }
 
@@ -160,6 +160,8 @@ struct KnownNode {
     /// The time when the node loses its names; `None` while it has a link.
     kept_until: Option<Time>,
     lease: GrantedLease,
+    /// True from when membership has declared the node dead until it has reported its names again.
+    is_down: bool,
     info: NodeInfo,
     /// All and only the names of registered actors on this node.
     registered: BTreeSet<Arc<str>>,
@@ -263,6 +265,9 @@ impl Directory {
         for name in lost_node.spawned {
             self.on_actor_ended(now, &name, &EndCause::NodeLost(lost_node.info.name.clone()), effects);
         }
+        if lost_node.is_down && !self.pending.is_empty() {
+            self.resume_pending(now, effects);
+        }
     }
 
     fn on_message(&mut self, now: Time, link: LinkId, message: FromNode, effects: &mut Effects) {
@@ -329,7 +334,7 @@ impl Directory {
         if let Some(unreported) = self.nodes.get_mut(&node).and_then(|node| node.unreported.as_mut()) {
             unreported.remove(reported.name.as_str());
         }
-        self.weigh_reported_name(now, node, &reported.name, effects);
+        self.weigh_reported_name(now, node, &reported, effects);
         let is_holder = match reported.spawned {
             Some((id, incarnation)) => {
                 self.adopt(node, &reported, id, incarnation, effects)
@@ -348,7 +353,11 @@ impl Directory {
 
     /// Completes a node's report. Unreported actors have exited while the node was disconnected.
     fn on_report_complete(&mut self, now: Time, link: LinkId, node: NodeId, effects: &mut Effects) {
-        let unreported = self.nodes.get_mut(&node).and_then(|node| node.unreported.take()).unwrap_or_default();
+        let Some(known_node) = self.nodes.get_mut(&node) else { return };
+        let unreported = known_node.unreported.take().unwrap_or_default();
+        // A node that was declared dead has probably restarted, which is no failure of its actors.
+        let was_down = std::mem::take(&mut known_node.is_down);
+        let cause = if was_down { EndCause::NodeLost(known_node.info.name.clone()) } else { EndCause::EndedUnlinked };
         for name in unreported {
             if self.registered.contains(&name) {
                 self.release(&name);
@@ -358,7 +367,7 @@ impl Directory {
                 // The node may not have received the order to start this actor.
                 effects.send(link, ToNode::Start { spec: spec.clone(), incarnation: *incarnation });
             } else {
-                self.on_actor_ended(now, &name, &EndCause::EndedUnlinked, effects);
+                self.on_actor_ended(now, &name, &cause, effects);
             }
         }
         effects.send(link, ToNode::Confirmed);
@@ -367,6 +376,9 @@ impl Directory {
         }
         if let Some((expected, _)) = &mut self.recovery {
             expected.remove(&node);
+        }
+        if was_down && !self.pending.is_empty() {
+            self.resume_pending(now, effects);
         }
     }
 
@@ -406,7 +418,8 @@ impl Directory {
 
     fn on_request(&mut self, reply_to: ReplyTo, node: NodeId, request: Ask, effects: &mut Effects) {
         let is_known = || matches!(&request, Ask::Find(name) if self.holder(name).is_some());
-        if self.recovery.is_some() && !is_known() || self.awaits_inherited_leases(&request) {
+        let awaits_lease = self.awaits_inherited_leases(&request) || self.awaits_lost_holder(&request);
+        if self.recovery.is_some() && !is_known() || awaits_lease {
             if self.pending.len() < PENDING_MAX {
                 return self.pending.push((reply_to, request));
             }

@@ -468,6 +468,13 @@ impl Directory {
             spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + CREATE_RETRY_US) };
             return;
         }
+        // The restart only undoes the changes that could not be stored, so no policy applies.
+        if matches!(cause, EndCause::NotStored(_)) {
+            spawned.restarts = spawned.restarts.saturating_add(1);
+            spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + BACKOFF_US) };
+            spawned.lookups.get_or_insert_default();
+            return;
+        }
         let is_failure = !matches!(cause, EndCause::Stopped);
         match spawned.spec.restart {
             Restart::Never if is_failure => return self.give_up(name, &cause.describe(), effects),
@@ -477,11 +484,6 @@ impl Directory {
         }
         spawned.restarts = spawned.restarts.saturating_add(1);
         if has_lost_node {
-            return;
-        }
-        if matches!(cause, EndCause::NotStored(_)) {
-            spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + BACKOFF_US) };
-            spawned.lookups.get_or_insert_default();
             return;
         }
         let (max, within) = match spawned.spec.restart {

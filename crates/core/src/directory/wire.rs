@@ -56,7 +56,8 @@ pub enum Placement {
 /// The conditions under which a spawned actor is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restart {
-    /// The actor is never restarted. Its name is free when the actor ends or its node is lost.
+    /// The actor is given up after a panic, and when its node is lost. It restarts only to undo a change of its state
+    /// that cannot be stored.
     Never,
     /// The actor is restarted after a panic or a failed start, and when its node is lost. It is given up after
     /// more than `max` failures within `within`. Lost nodes do not count, and nor do failed starts after a move.

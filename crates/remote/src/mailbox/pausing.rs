@@ -5,12 +5,13 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::ready;
+use std::task::{Poll, ready};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::mailbox::status::HostedStatus;
+use crate::protocol::end_reason::EndReason;
 
 /// The lease of one actor's name. It does not keep the actor alive.
 #[derive(Clone)]
@@ -31,6 +32,23 @@ impl ActorLease {
             Some(status) => status.wait_for_lease().await,
             None => false,
         }
+    }
+
+    /// Returns whether the actor starts no further handler.
+    pub fn is_cut(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.is_cut.load(Ordering::Acquire))
+    }
+
+    /// Completes once the actor is cut without a lease, so that it must stop before its overdue timers fire. It has to be
+    /// polled before them, in a context that [`pause_while_expired`](ActorLease::pause_while_expired) runs and wakes.
+    pub fn wait_for_forced_end(self) -> impl Future<Output = ()> {
+        poll_fn(move |_| match &self.status {
+            Some(status) if status.must_end() => {
+                status.set_end_reason(EndReason::NodeShutdown);
+                Poll::Ready(())
+            }
+            _ => Poll::Pending,
+        })
     }
 
     /// Runs the future of the actor's context only while its node's lease is valid, so that its timers pause too.
@@ -76,6 +94,12 @@ impl HostedStatus {
 
     fn may_run_context(&self) -> bool {
         self.lease.as_ref().is_none_or(|lease| lease.node.is_valid()) || self.is_cut.load(Ordering::Acquire)
+    }
+
+    /// A spawned actor that has lost its name is stopped by its node, which also reports that.
+    fn must_end(&self) -> bool {
+        self.is_cut.load(Ordering::Acquire)
+            && self.lease.as_ref().is_some_and(|lease| if lease.is_lost() { !self.is_spawned } else { !lease.is_valid() })
     }
 
     /// Waits for a condition that depends on the lease, or on whether the actor is cut.

@@ -58,7 +58,8 @@ impl Actors {
     /// node keeps the actor alive.
     ///
     /// Of several calls for a name, exactly one succeeds. The actor of a call that fails or is cancelled gets no message
-    /// through the name, unless it had won it by then.
+    /// through the name, unless it had won it by then. If the holder's node was lost, the call waits for the end of its
+    /// lease, which takes up to 5 s.
     ///
     /// # Errors
     /// [`RegisterError::NameTaken`] if an actor holds the name. Any other error says why the actor cannot have the
@@ -160,6 +161,10 @@ impl Actors {
         loop {
             let answer = self.ask_directory(request.clone()).await?;
             let Answer::Taken(node) = answer else { return Ok(answer) };
+            // An actor that has failed permanently has no node that could deny having the name.
+            if node == NodeId::default() {
+                return Ok(answer);
+            }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + RELEASE_TIMEOUT);
             if Instant::now() >= deadline || timeout_at(deadline, self.may_hold(node, name)).await.unwrap_or(true) {
                 return Ok(answer);

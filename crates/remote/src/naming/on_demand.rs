@@ -51,6 +51,8 @@ impl Actors {
         loop {
             match self.lookup_running::<A>(name.clone()).await {
                 Ok(addr) if self.has_ended_here(&addr) => {}
+                // The holder's node seems to be lost. A claim waits for the end of its lease.
+                Ok(addr) if !has_lost && !self.is_member(addr.location().0) => {}
                 Err(RemoteError::NotHeld { .. }) => {}
                 found => return Ok(found?.on_demand()),
             }

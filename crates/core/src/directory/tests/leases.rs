@@ -59,9 +59,10 @@ fn a_node_that_seems_dead_keeps_its_names_until_its_lease_has_expired() {
     env.cut_off(0);
 
     env.advance_time(GRACE_US - 1_000_001);
-    assert_eq!(env.claim(1, "registered"), Some(Answer::Taken(node(0))));
+    assert_eq!(env.claim(1, "registered"), None);
     assert!(env.nodes[&1].starting.is_empty());
     env.advance_time(1);
+    assert_eq!(env.last_answer(), Some(&Answer::Done));
     assert_eq!(env.claim(1, "registered"), Some(Answer::Done));
     env.start_actors(1);
 
@@ -82,6 +83,30 @@ fn a_node_that_has_left_or_restarted_frees_its_names_at_once() {
 }
 
 #[test]
+fn a_claim_that_waits_for_a_lost_holder_is_refused_if_that_comes_back() {
+    let mut env = Env::new(2);
+    env.claim(0, "a");
+    env.cut_off(0);
+    assert_eq!(env.claim(1, "a"), None);
+    env.link(0);
+    assert_eq!(env.last_answer(), Some(&Answer::Taken(node(0))));
+}
+
+#[test]
+fn restarts_of_a_node_within_its_lease_are_no_failures_of_its_actors() {
+    let mut env = Env::new(1);
+    env.spawn_on(0, "a", 7);
+    for _ in 0..5 {
+        env.cut_off(0);
+        env.nodes.insert(0, NodeModel::default());
+        env.link(0);
+        env.advance_time(1);
+        env.start_actors(0);
+        assert_eq!(env.active_holders("a"), [0]);
+    }
+}
+
+#[test]
 fn a_node_of_the_previous_protocol_gets_the_time_to_suspend_its_actors() {
     let mut env = Env::new(2);
     env.nodes.insert(0, NodeModel { is_unleased: true, ..NodeModel::default() });
@@ -89,9 +114,9 @@ fn a_node_of_the_previous_protocol_gets_the_time_to_suspend_its_actors() {
     env.claim(0, "a");
     env.cut_off(0);
     env.advance_time(UNLEASED_GRACE_US - 1);
-    assert_eq!(env.claim(1, "a"), Some(Answer::Taken(node(0))));
+    assert_eq!(env.claim(1, "a"), None);
     env.advance_time(1);
-    assert_eq!(env.claim(1, "a"), Some(Answer::Done));
+    assert_eq!(env.last_answer(), Some(&Answer::Done));
 }
 
 #[test]
@@ -129,8 +154,9 @@ fn after_a_handover_the_leader_waits_only_for_the_nodes_with_names() {
     let mut env = Env::new(4);
     env.claim(0, "a");
     env.claim(2, "b");
-    env.hand_over(&[1]);
+    env.hand_over(&[1, 3]);
     env.link(1);
+    env.advance_time(RECOVERY_US);
     assert_eq!(env.claim(1, "b"), None);
     assert_eq!(env.directory.lease_holders(), None, "its own list would be incomplete");
     env.link(0);

@@ -70,7 +70,9 @@ fn the_name_of_a_stopped_actor_stays_taken_while_its_node_has_a_lease() {
     env.cut_off(1);
     assert_eq!(env.ask(0, stop_spec(7)), None);
     let stop = env.request_count;
-    assert_eq!(env.claim(0, "a"), Some(Answer::Taken(node(1))));
-    env.advance_time(GRACE_US);
-    assert_eq!(env.answers[&stop], Answer::Done);
+    assert_eq!(env.claim(0, "a"), None);
+    env.advance_time(GRACE_US - 1);
+    assert_eq!((env.answers.get(&stop), env.last_answer()), (None, None));
+    env.advance_time(1);
+    assert_eq!((env.answers.get(&stop), env.last_answer()), (Some(&Answer::Done), Some(&Answer::Done)));
 }
