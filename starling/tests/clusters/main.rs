@@ -18,6 +18,7 @@ mod joining;
 mod life_cycle;
 mod light_actors;
 mod node_handle;
+mod other_types;
 mod performance;
 mod profile;
 #[cfg(all(feature = "array-linalg", feature = "array-zarr", feature = "formats", feature = "frame"))]
@@ -28,5 +29,6 @@ mod remote_delivery;
 mod remote_layouts;
 mod snapshots;
 mod spawning;
+mod stored_answers;
 mod values;
 mod weak_secrets;

@@ -1,15 +1,15 @@
 //! Snapshots of spawned actors across restarts of nodes, and the errors about state that cannot be loaded.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message};
 use starling::mesh::{Multiaddr, parse_addr};
 use starling::{
-    ActorEnv, ActorState, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor,
-    RemoteError, RemoteMessage, Restart, Snapshot,
+    ActorEnv, ActorState, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement,
+    RemoteActor, RemoteError, RemoteMessage, Restart, Snapshot,
 };
 use starling_remote::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Version};
 use tokio::sync::Notify;
@@ -123,7 +123,13 @@ impl Machine {
             data_dir: Some(DataDir::At(self.data.path().to_owned())),
             ..NodeConfig::new(self.role)
         };
-        eventually(async || Node::start_with(config(), MeshOptions::default().insecure()).await.inspect_err(|error| eprintln!("{error}")).ok()).await
+        eventually(async || {
+            Node::start_with(config(), MeshOptions::default().insecure())
+                .await
+                .inspect_err(|error| eprintln!("{error}"))
+                .ok()
+        })
+        .await
     }
 
     fn files(&self) -> Vec<PathBuf> {
@@ -131,11 +137,23 @@ impl Machine {
         entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_none()).collect()
     }
 
-    /// The file whose state is this value, which is below 128. The state comes just before the checksum.
-    fn file_with(&self, value: u8) -> Option<PathBuf> {
-        let has_value = |path: &Path| fs::read(path).is_ok_and(|bytes| bytes[..bytes.len() - 4].ends_with(&[1, value]));
-        self.files().into_iter().find(|path| has_value(path))
+    fn files_with(&self, value: u8) -> Vec<PathBuf> {
+        self.files().into_iter().filter(|path| fs::read(path).is_ok_and(|file| has_state(&file, value))).collect()
     }
+
+    fn file_with(&self, value: u8) -> Option<PathBuf> {
+        self.files_with(value).pop()
+    }
+}
+
+/// Returns whether a file's state is this value, which is below 128. The state follows its length, begins with the value,
+/// and ends at the checksum.
+fn has_state(file: &[u8], value: u8) -> bool {
+    let record = &file[..file.len() - 4];
+    (1..128_u8).any(|length| {
+        let before_state = record.len().checked_sub(usize::from(length) + 2);
+        before_state.is_some_and(|start| record[start..].starts_with(&[1, length, value]))
+    })
 }
 
 async fn spawn_with(node: &Node, name: &str, value: u64) {
@@ -220,9 +238,10 @@ async fn the_last_snapshot_survives_the_sudden_loss_of_all_nodes() {
     let machine = Machine::new("scheduler", NodeRole::Scheduler);
     let scheduler = machine.start(&[]).await;
     let service = node(NodeRole::Service, "service", &scheduler.listen_addrs()).await;
-    spawn_with(&service, "without snapshot", 5).await;
+    spawn_with(&service, "answered", 5).await;
+    with_timeout(service.spawn::<Hourly>("without snapshot", ())).await.unwrap();
     let frequent = with_timeout(service.spawn::<Frequent>("frequent", ())).await.unwrap();
-    with_timeout(frequent.send(Set(Some(70)))).await.unwrap();
+    with_timeout(frequent.tell(Set(Some(70)))).await.unwrap();
     eventually(async || machine.file_with(70)).await;
     drop((scheduler, service));
 
@@ -230,6 +249,7 @@ async fn the_last_snapshot_survives_the_sudden_loss_of_all_nodes() {
     let service = node(NodeRole::Service, "service", &scheduler.listen_addrs()).await;
     let frequent = eventually(async || service.lookup::<Frequent>("frequent").await.ok()).await;
     assert_eq!(with_timeout(frequent.send(Set(None))).await, Ok(70));
+    assert_eq!(outcome(&service, "answered").await, Ok(5));
     assert_eq!(outcome(&service, "without snapshot").await, Ok(0));
 }
 
@@ -245,17 +265,19 @@ async fn an_older_snapshot_is_used_only_on_request_while_a_voter_is_absent() {
         spawn_with(&c, name, 1).await;
         addrs.push(with_timeout(c.lookup::<Hourly>(name)).await.unwrap());
     }
-    with_timeout(a.shutdown()).await;
-    with_timeout(b.shutdown()).await;
+    let all_have = async |value| machines.iter().all(|machine| machine.files_with(value).len() == 2).then_some(());
+    eventually(async || all_have(1).await).await;
+    let older_files = machines[..2].iter().flat_map(|machine| machine.files_with(1));
+    let older_files: Vec<_> = older_files.map(|path| (fs::read(&path).unwrap(), path)).collect();
     for addr in addrs {
-        // On a slow machine, the node has suspended its actors by now.
-        let set = async || {
-            c.actors().suspend(false);
-            addr.send(Set(Some(2))).deadline(Duration::from_secs(1)).await.ok()
-        };
-        eventually(set).await;
+        assert_eq!(with_timeout(addr.send(Set(Some(2)))).await, Ok(2));
     }
-    with_timeout(c.shutdown()).await;
+    for node in [a, b, c] {
+        with_timeout(node.shutdown()).await;
+    }
+    // Only c keeps the later snapshots, as if they had not reached the others.
+    machines[..2].iter().flat_map(Machine::files).for_each(|path| fs::remove_file(path).unwrap());
+    older_files.into_iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
 
     let (a, _b) = tokio::join!(machines[0].start(&[]), machines[1].start(&[]));
     for name in ["awaited", "accepted"] {

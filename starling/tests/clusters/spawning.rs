@@ -325,11 +325,6 @@ async fn an_actor_is_restored_on_another_node_after_node_loss() {
     // After a sudden loss the actor restarts from its latest snapshot.
     let host_id = saved.node();
     assert_eq!(with_timeout(saved.send(Add(1))).await, Ok(112));
-    eventually(async || {
-        let spec = nodes[0].actors().latest_snapshot_of("saved").await?;
-        (spec.state == postcard::to_stdvec(&112_u64).unwrap()).then_some(())
-    })
-    .await;
     let index = nodes.iter().position(|node| node.id() == host_id).unwrap();
     drop(nodes.remove(index));
     let found = eventually(async || {

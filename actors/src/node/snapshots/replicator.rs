@@ -21,7 +21,7 @@ use super::wire::{SnapshotRecord, SnapshotRequest, SnapshotResponse};
 /// The interval at which the keepers are checked, and the caches of other nodes are updated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two attempts to raise the floor. The first is [`CHECK_INTERVAL`].
-const FLOOR_BACKOFF_MAX: Duration = Duration::from_secs(60);
+const FLOOR_BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// The longest time that an actor's start waits for the keepers and the ledger.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time that an actor's end waits for a majority of the keepers.
@@ -76,6 +76,9 @@ struct Floor {
     /// Set after a failure: the time of the next attempt, and the pause that has led to it.
     retry: Option<(Instant, Duration)>,
     is_busy: bool,
+    /// True until the first success, if the actor has started without a state. The ledger may then not know that it has
+    /// snapshots, and would take their loss for a new start. So no answer is released yet.
+    is_awaited: bool,
 }
 
 /// The other nodes that have the version of this number in memory.
@@ -95,6 +98,7 @@ impl<'a> Replicator<'a> {
         snapshots: watch::Receiver<ActorSnapshot>,
     ) -> Replicator<'a> {
         let latest = snapshots.borrow().clone();
+        let floor = Floor { is_awaited: latest.state.is_none(), ..Floor::default() };
         let mut replicator = Replicator {
             client,
             name: &spec.name,
@@ -108,7 +112,7 @@ impl<'a> Replicator<'a> {
             keepers: Keepers::default(),
             check_at: Instant::now(),
             requests: FuturesUnordered::new(),
-            floor: Floor::default(),
+            floor,
             caches: Caches::default(),
             has_warned: false,
         };
@@ -191,7 +195,9 @@ impl<'a> Replicator<'a> {
             self.raise_floor(now);
             raise(&self.completed_flush, self.keepers.completed_flush(self.latest.progress));
         }
-        if let Some(stored) = self.keepers.majority_progress(self.latest.progress) {
+        if !self.floor.is_awaited
+            && let Some(stored) = self.keepers.majority_progress(self.latest.progress)
+        {
             raise(&self.stored_answers, stored.answers);
         }
     }
@@ -263,7 +269,8 @@ impl<'a> Replicator<'a> {
         let request = SnapshotRequest::RaiseFloor { name: self.name.to_owned(), version };
         let (client, voters) = (self.client, self.keepers.nodes());
         self.floor.is_busy = true;
-        self.requests.push(Box::pin(async move { Outcome::Floor { voters, response: client.ask_leader(request).await } }));
+        self.requests
+            .push(Box::pin(async move { Outcome::Floor { voters, response: client.ask_leader(request).await } }));
     }
 
     fn record(&mut self, outcome: Outcome) {

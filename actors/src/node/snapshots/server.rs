@@ -159,7 +159,7 @@ impl SnapshotServer {
         Ok(ActorDescription { voters, floor, is_first_start })
     }
 
-    /// Fails unless most voters have data directories, so that every majority writes a snapshot to a disk.
+    /// Fails if a majority of the voters has no data directories, since it would write a snapshot to no disk.
     fn check_data_dirs(&self, voters: &[(NodeId, String)]) -> Result<(), String> {
         let mut volatile = Vec::new();
         for (node, name) in voters {
@@ -168,12 +168,12 @@ impl SnapshotServer {
                 volatile.push(name.as_str());
             }
         }
-        if 2 * volatile.len() < voters.len() {
+        if 2 * volatile.len() <= voters.len() {
             return Ok(());
         }
         Err(format!(
-            "{NEEDS_DATA_DIRS}, since the voters [{}] have no data directory: set `NodeConfig::data_dir`, or \
-             `MeshOptions::in_memory` if the state may be lost",
+            "{NEEDS_DATA_DIRS}, since the voters [{}] have no data directory: set `NodeConfig::data_dir` or \
+             `--data-dir`, or if the state may be lost, `MeshOptions::in_memory` or `--no-data-dir`",
             volatile.join(", ")
         ))
     }

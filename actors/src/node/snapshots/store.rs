@@ -186,7 +186,8 @@ fn list_versions(folder: &Path) -> io::Result<BTreeSet<Version>> {
 fn write_file(folder: &Path, record: &SnapshotRecord) -> io::Result<()> {
     if !folder.is_dir() {
         // Not recursive: a data directory that was deleted must not come back.
-        whole_file::create_private_directory(folder).or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
+        whole_file::create_private_directory(folder)
+            .or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
         whole_file::sync_directory(&folder.join(".."))?;
     }
     let bytes = file::encode(record).map_err(io::Error::other)?;

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use actix::dev::MessageResponse;
 use actix::fut::wrap_future;
 use actix::{
-    Actor, ActorContext, AsyncContext, Context, Handler, Message, MessageResult, Response, ResponseActFuture,
-    ResponseFuture,
+    Actor, ActorContext, AsyncContext, AtomicResponse, Context, Handler, Message, MessageResult, Response,
+    ResponseActFuture, ResponseFuture,
 };
 use futures::FutureExt;
 use futures::future::{Either, select};
@@ -193,7 +193,9 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
         return QueuedMessage { message, channel, trace, return_tx }.abandon();
     }
     let gate = status.and_then(|status| status.snapshot_gate.get()).cloned();
-    if gate.as_ref().is_some_and(|gate| !gate.take_if_due(&*actor)) {
+    let response_type = TypeId::of::<<A as Handler<M>>::Result>();
+    let is_atomic = response_type == TypeId::of::<AtomicResponse<A, M::Result>>();
+    if gate.as_ref().is_some_and(|gate| !gate.take_if_due(&*actor, is_atomic)) {
         context.terminate();
         return QueuedMessage { message, channel, trace, return_tx }.abandon();
     }
@@ -208,7 +210,6 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
         resume_unwind(panic)
     });
     // These responses are the result itself, so no channel has to be allocated to learn when it is there.
-    let response_type = TypeId::of::<<A as Handler<M>>::Result>();
     let is_result = response_type == TypeId::of::<M::Result>() || response_type == TypeId::of::<MessageResult<M>>();
     let is_immediate = is_result && !gate.as_ref().is_some_and(|gate| gate.holds_answers());
     match channel {
@@ -232,10 +233,14 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
     }
 }
 
-fn take_snapshot_after_handler<A: Actor<Context = Context<A>>>(gate: &SnapshotGate, actor: &A, context: &mut Context<A>) {
+fn take_snapshot_after_handler<A: Actor<Context = Context<A>>>(
+    gate: &SnapshotGate,
+    actor: &A,
+    context: &mut Context<A>,
+) {
     let can_be_stored = if context.state().alive() {
         // A handler that waits in the context may have made only a part of its change.
-        context.waiting() || gate.take_if_due(actor)
+        context.waiting() || gate.take_if_due(actor, false)
     } else {
         // The handler has stopped its actor, so there is no later chance.
         gate.take_snapshot(actor)
@@ -261,6 +266,21 @@ fn run_response<A: Accepts<M>, M: RemoteMessage, R: MessageResponse<A, M> + 'sta
     if let Some(future) = take_future::<M::Result>(&mut response) {
         channel.release_request();
         return drop(actix::spawn(running.scope(async move { channel.complete(future.await, sample) })));
+    }
+    if (&response as &dyn Any).is::<AtomicResponse<A, M::Result>>()
+        && !context.waiting()
+        && let Some(gate) = status.holding_gate().cloned()
+    {
+        let (private, (result_tx, result_rx)) = (status.actor_task.add_handler(origin), oneshot::channel());
+        channel.release_request();
+        let handler = AsyncHandler { result_rx, channel: Some(channel), sample, _span: span, _private: Some(private) };
+        // actix runs the latest wait first. So this one follows the response, and precedes the next message, which could
+        // otherwise delay the snapshot.
+        context.wait(actix::ActorFutureExt::map(
+            wrap_future::<_, A>(handler.wait()),
+            move |(), actor: &mut A, context: &mut Context<A>| take_snapshot_after_handler(&gate, actor, context),
+        ));
+        return response.handle(context, Some(result_tx));
     }
     let is_scoped = scope_actor_future::<A, M::Result>(&mut response, running);
     // A `Response` spawns its future, which this set catches.

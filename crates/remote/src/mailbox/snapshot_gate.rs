@@ -47,7 +47,7 @@ pub struct SnapshotGate {
 #[derive(Default)]
 struct GateState {
     mode: Mode,
-    /// `None` while it runs, and once the gate is closed.
+    /// `None` while it runs, and once no more snapshots are taken.
     take: Option<TakeSnapshot>,
     /// The outcomes with their numbers, in ascending order.
     held: VecDeque<(u64, HeldAnswer)>,
@@ -86,14 +86,14 @@ impl GateState {
     }
 
     fn are_tells_awaited(&mut self) -> bool {
-        self.flushes.retain(|batch| batch.strong_count() > 0);
+        while self.flushes.pop_if(|batch| batch.strong_count() == 0).is_some() {}
         self.is_draining || !self.flushes.is_empty() || self.last - self.covered >= UNCOVERED_TELLS_MAX
     }
 
-    fn is_snapshot_due(&self) -> bool {
+    fn is_snapshot_due(&self, will_wait: bool) -> bool {
         let is_cheap = self.state_bytes <= SMALL_STATE_BYTES_MAX;
         let has_rested = || self.rests_until.is_none_or(|until| until <= Instant::now());
-        (self.has_demand() && is_cheap) || (self.is_requested && has_rested())
+        (self.has_demand() && (is_cheap || will_wait)) || (self.is_requested && has_rested())
     }
 }
 
@@ -135,6 +135,12 @@ impl SnapshotGate {
             state.take = Some(take);
         }
         true
+    }
+
+    /// Takes no more snapshots, since a panic may have left the state half changed.
+    pub fn stop_snapshots(&self) {
+        let take = self.state.lock().take.take();
+        drop(take);
     }
 
     /// The reason why the actor's state could not be stored, if that has ended it.
@@ -255,9 +261,10 @@ impl SnapshotGate {
         !is_requested || self.take_snapshot(actor)
     }
 
-    /// As [`take_snapshot`](Self::take_snapshot) before or after a handler, if one is due.
-    pub(crate) fn take_if_due(&self, actor: &dyn Any) -> bool {
-        let is_due = self.state.lock().is_snapshot_due();
+    /// As [`take_snapshot`](Self::take_snapshot) before or after a handler, if one is due. `will_wait` says that the
+    /// next handler waits in the context, perhaps for a caller whose answer is still held.
+    pub(crate) fn take_if_due(&self, actor: &dyn Any, will_wait: bool) -> bool {
+        let is_due = self.state.lock().is_snapshot_due(will_wait);
         !is_due || self.take_snapshot(actor)
     }
 }

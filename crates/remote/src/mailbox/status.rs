@@ -71,7 +71,7 @@ impl HostedStatus {
     }
 
     /// The reason why the actor's state could not be stored, if that has ended it.
-    pub(crate) fn storage_problem(&self) -> Option<&str> {
+    fn storage_problem(&self) -> Option<&str> {
         self.snapshot_gate.get()?.problem()
     }
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message};
 use starling::mesh::parse_addr;
 use starling::{
-    ActorEnv, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor, RemoteAddr,
-    RemoteError, RemoteMessage, Restart,
+    ActorEnv, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor,
+    RemoteAddr, RemoteError, RemoteMessage, Restart, SpawnError,
 };
 
 use super::till::{Command, Probe, Till, leader, register_till, service, spawn_till, total, until};
@@ -17,23 +17,19 @@ use crate::common::{eventually, with_timeout};
 
 const NO_FAILURE: Restart = Restart::OnFailure { max: 0, within: Duration::from_secs(60) };
 
-async fn wait_until_stored(node: &Node, name: &str, total: u64) {
-    let is_stored = |snapshot: &starling_remote::Snapshot| snapshot.state == postcard::to_stdvec(&total).unwrap();
-    eventually(async || node.actors().latest_snapshot_of(name).await.filter(is_stored)).await;
-}
-
 async fn wait_until_given_up(node: &Node, name: &str) {
     let is_listed = async || node.actors_list().await.unwrap().iter().any(|status| status.name == name);
     eventually(async || (!is_listed().await).then_some(())).await;
-    let found = node.lookup::<Till>(name).await;
-    assert!(matches!(&found, Err(RemoteError::GivenUp { problem, .. }) if problem.contains("panicked")), "{found:?}");
+    let till = with_timeout(node.lookup::<Till>(name)).await.unwrap();
+    let error = with_timeout(till.send(Command::Pay(0))).await.unwrap_err();
+    let names_all = ["panicked", "restore_actor", "stop_actor"].iter().all(|word| error.to_string().contains(word));
+    assert!(matches!(error, RemoteError::GivenUp { .. }) && names_all, "{error}");
 }
 
 /// Spawns a till with this total, and makes the cluster give it up.
 async fn give_up(node: &Node, name: &str, amount: u64) -> RemoteAddr<Till> {
     let till = with_timeout(node.spawn::<Till>(name, ()).restart(NO_FAILURE)).await.unwrap();
     assert_eq!(till.send(Command::Pay(amount)).await, Ok(amount), "a new actor starts afresh");
-    wait_until_stored(node, name, amount).await;
     till.send(Command::Panic).await.unwrap_err();
     wait_until_given_up(node, name).await;
     till
@@ -67,20 +63,38 @@ async fn an_actor_that_was_given_up_can_be_restored_until_it_is_stopped() {
     assert!(matches!(restore(&leader, "parked").await, Err(ActorsError::Refused(why)) if why.contains("registered")));
     leader.actors().unregister("parked");
 
-    // Neither a second failure nor a running actor of the name costs any of them its state.
-    give_up(&leader, "parked", 5).await;
-    with_timeout(leader.spawn::<Till>("parked", ())).await.unwrap().send(Command::Pay(1)).await.unwrap();
-    wait_until_stored(&leader, "parked", 1).await;
-    for expected in [5, 70, 1, 5] {
-        restore(&leader, "parked").await.unwrap();
-        eventually(async || (till.send(Command::Pay(0)).await == Ok(expected)).then_some(())).await;
-    }
+    // A service that spawns the actor at each start gets an address, which works once the actor is restored.
+    let replica = service(&leader).await;
+    let refusal = with_timeout(replica.spawn::<Till>("parked", ())).await.unwrap_err();
+    assert!(matches!(refusal, SpawnError::NameTaken { .. }) && refusal.to_string().contains("restore_actor"));
+    let found = with_timeout(replica.lookup::<Till>("parked")).await.unwrap();
+    assert!(matches!(with_timeout(found.tell(Command::Pay(1))).await, Err(RemoteError::GivenUp { .. })));
+    restore(&leader, "parked").await.unwrap();
+    assert_eq!((total(&found).await, total(&till).await), (70, 70));
+    with_timeout(replica.shutdown()).await;
 
     till.send(Command::Panic).await.unwrap_err();
     wait_until_given_up(&leader, "parked").await;
     with_timeout(leader.stop_actor("parked")).await.unwrap();
     assert!(matches!(restore(&leader, "parked").await, Err(ActorsError::Refused(_))));
     eventually(async || leader.actors().latest_snapshot_of("parked").await.is_none().then_some(())).await;
+    assert_eq!(total(&with_timeout(leader.spawn::<Till>("parked", ())).await.unwrap()).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_actor_without_snapshots_frees_its_name_and_its_restore_costs_no_state() {
+    let leader = leader().await;
+    let importer = with_timeout(leader.spawn::<Importer>("reused", ()).restart(NO_FAILURE)).await.unwrap();
+    with_timeout(importer.send(Import { panics: true })).await.unwrap_err();
+    let is_free = async || matches!(leader.lookup::<Importer>("reused").await, Err(RemoteError::GivenUp { .. }));
+    eventually(async || is_free().await.then_some(())).await;
+    let till = with_timeout(leader.spawn::<Till>("reused", ())).await.unwrap();
+    assert_eq!(with_timeout(till.send(Command::Pay(5))).await, Ok(5));
+
+    restore(&leader, "reused").await.unwrap();
+    eventually(async || importer.send(Import { panics: false }).await.ok()).await;
+    restore(&leader, "reused").await.unwrap();
+    assert_eq!(eventually(async || till.send(Command::Pay(0)).await.ok()).await, 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +103,11 @@ async fn an_actor_stays_given_up_across_a_restart_and_keeps_its_file() {
     let start = async || {
         let listen = vec![parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
         let data_dir = Some(DataDir::At(directory.path().join("data")));
-        with_timeout(Node::start_with(NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) }, MeshOptions::default().insecure())).await
+        with_timeout(Node::start_with(
+            NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) },
+            MeshOptions::default().insecure(),
+        ))
+        .await
     };
     let node = start().await.unwrap();
     give_up(&node, "stored", 70).await;
@@ -124,12 +142,16 @@ impl RemoteActor for Importer {
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "()")]
 #[remote(Importer)]
-struct Import;
+struct Import {
+    panics: bool,
+}
 
 impl Handler<Import> for Importer {
     type Result = ();
 
-    fn handle(&mut self, _: Import, _: &mut Context<Importer>) {}
+    fn handle(&mut self, Import { panics }: Import, _: &mut Context<Importer>) {
+        assert!(!panics, "on purpose");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,5 +164,5 @@ async fn a_failed_start_after_a_move_does_not_count_as_a_failure() {
     with_timeout(host.shutdown()).await;
     until(|| probe.creations.load(SeqCst) >= 2).await;
     probe.is_broken.store(false, SeqCst);
-    assert_eq!(with_timeout(importer.send(Import)).await, Ok(()));
+    assert_eq!(with_timeout(importer.send(Import { panics: false })).await, Ok(()));
 }
