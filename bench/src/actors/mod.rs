@@ -4,7 +4,7 @@
 //! one thread, pinned to its own core. A raw TCP ping-pong is measured the same way, before and after, as a baseline.
 //! In the local case the actor runs on a second thread of the sender's process, pinned to the other core.
 //!
-//! `crowd` has the cases with 10,000 actors, and `million` those with a million.
+//! `crowd` has the cases with 10,000 actors, `million` those with a million, and `stored` those with snapshots.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -23,6 +23,7 @@ use parts::ActorLoad;
 mod crowd;
 mod million;
 mod parts;
+mod stored;
 
 /// The subcommand's name in the output.
 const BENCH: &str = "actors";
@@ -191,6 +192,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     // First the memory, which the others would leave free for reuse. The threads of light actors start unpinned here.
     million::run(plan, report)?;
     crowd::run(plan, report);
+    stored::run(plan, report);
     for &peer in peers {
         if peer.is_actor_library() {
             let mut peer_cases = peer_cases(peer, &cases, plan);
