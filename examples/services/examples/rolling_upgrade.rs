@@ -9,8 +9,8 @@
 //! curl -X POST localhost:8080/seats/ada
 //! ```
 //!
-//! To upgrade, start a process of the new build, stop an old one with Ctrl-C or SIGTERM, and repeat. The process that
-//! hosts the actor leaves a last snapshot with the others, and the cluster starts the actor on one of them.
+//! To upgrade, start a process of the new build, stop an old one with Ctrl-C or SIGTERM, and repeat. The scheduler
+//! stores each change before it is answered, and the cluster starts the actor on one of the remaining processes.
 
 #![allow(clippy::print_stdout, reason = "what the example shows is its output")]
 
@@ -57,7 +57,6 @@ impl RemoteActor for Seats {
 
 impl Snapshot for Seats {
     type State = BTreeMap<String, usize>;
-    const EVERY: Duration = Duration::from_secs(1);
 
     fn snapshot(&self) -> Self::State {
         self.0.clone()
@@ -134,7 +133,7 @@ async fn main() -> anyhow::Result<()> {
     let listener = tokio::net::TcpListener::bind(options.listen).await?;
     println!("listening on http://{}", listener.local_addr()?);
     axum::serve(listener, router).with_graceful_shutdown(stopping).await?;
-    // This hands over the actor's state. Dropping the node would lose the changes since the last snapshot.
+    // This moves the actor at once. If the node were dropped, the cluster would first wait for its lease to expire.
     node.shutdown().await;
     Ok(())
 }
