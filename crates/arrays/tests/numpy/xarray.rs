@@ -1,6 +1,5 @@
 //! Shares Zarr stores with a real xarray, whose side is `datasets.py`.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -8,7 +7,6 @@ use serde_json::{Value, json};
 use starling_actors::Cluster;
 use starling_arrays::files::{ZarrOptions, ZarrReadOptions, ZarrVersion, zarr_attributes, zarr_variable};
 use starling_arrays::{AnyArray, Array, Chunk, DType};
-use tracing::instrument::WithSubscriber;
 
 use crate::context::{Context, seed};
 use crate::live::python;
@@ -22,22 +20,16 @@ fn run_xarray(python: &Path, step: &str, directory: &Path) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Opens an array, and returns it with the warnings.
-async fn open(cluster: &Cluster, path: &str, options: ZarrReadOptions) -> (AnyArray, String) {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let logger = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.reopen().unwrap());
-    let array = AnyArray::from_zarr_with(cluster, path, options).with_subscriber(logger.finish()).await.unwrap();
-    (array, fs::read_to_string(log.path()).unwrap())
-}
-
 /// Writes a variable into the groups `decoded` and `copied` of its store.
 async fn write_back(cluster: &Cluster, store: &str, name: &str, version: ZarrVersion) {
     let path = format!("{store}/{name}");
-    let (_, warnings) = open(cluster, &path, ZarrReadOptions::default()).await;
-    assert_eq!(warnings.contains("mask_and_scale(true)"), name != "plain", "{path}: {warnings}");
+    match AnyArray::from_zarr(cluster, &path).await {
+        Ok(_) => assert_eq!(name, "plain"),
+        Err(error) => assert!(name != "plain" && error.to_string().contains("mask_and_scale(true)"), "{error}"),
+    }
     for (group, decodes) in [("decoded", true), ("copied", false)] {
-        let (array, warnings) = open(cluster, &path, ZarrReadOptions::default().mask_and_scale(decodes)).await;
-        assert_eq!(warnings, "");
+        let read_options = ZarrReadOptions::default().mask_and_scale(decodes);
+        let array = AnyArray::from_zarr_with(cluster, &path, read_options).await.unwrap();
         let mut variable = zarr_variable(cluster, &path).await.unwrap();
         if !decodes {
             variable.attributes.extend(variable.encoding);

@@ -27,7 +27,7 @@ impl Decoding {
         let attribute = |name: &str| encoding.get(name).filter(|value| !value.is_null() && stored != DType::Bool);
         let not_a_number = |name: &str, value: &Value| {
             format!(
-                "the attribute {name} is {value}, which is not a number: correct it, or read without mask_and_scale"
+                "the attribute {name} is {value}, which is not a number: correct it, or use mask_and_scale(false)"
             )
         };
         let number = |name: &str| {

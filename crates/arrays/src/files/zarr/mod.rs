@@ -37,8 +37,8 @@ use crate::sizes::auto_grid_aligned;
 
 impl<T: Element> Array<T> {
     /// A Zarr array of version 2 or 3. Each task reads whole chunks, as many as fit into a block. Missing chunks have
-    /// the array's fill value. The elements are the stored ones: [`from_zarr_with`](Array::from_zarr_with) decodes
-    /// those that xarray has masked or scaled.
+    /// the array's fill value. An array whose elements are masked or scaled, as xarray writes them, is refused:
+    /// [`from_zarr_with`](Array::from_zarr_with) reads it.
     ///
     /// Each worker must have the array under this path, which starts from the client's working directory if it is
     /// relative. URLs are described at [`files`](crate::files). An array in a group is named by its path in the group,
@@ -54,8 +54,8 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// [`ArrayError::Missing`] if there is no such array. [`ArrayError::File`] if it cannot be read, or has elements of
-    /// another type or a codec that is not known.
+    /// [`ArrayError::Missing`] if there is no such array. [`ArrayError::File`] if it cannot be read, has a codec that
+    /// is not known, or has elements that are masked, scaled or of another type.
     pub async fn from_zarr(cluster: &Cluster, path: &str) -> Result<Array<T>, ArrayError> {
         typed(AnyArray::from_zarr(cluster, path).await?, path)
     }
@@ -121,11 +121,12 @@ impl AnyArray {
             return Ok(decoding.map_err(|reason| file_error(path, reason))?.apply(&array));
         }
         if options.mask_and_scale.is_none() && decoding.as_ref().map_or(true, Decoding::changes_values) {
-            let (path, encoding) = (shown_url(path), Value::Object(variable.encoding));
-            tracing::warn!(
-                "{path} is read without its encoding {encoding}; call from_zarr_with with \
-                 ZarrReadOptions::default().mask_and_scale(true) to decode it, or with false for the stored values"
+            let encoding = Value::Object(variable.encoding);
+            let reason = format!(
+                "its elements are masked or scaled by the encoding {encoding}: call from_zarr_with with \
+                 ZarrReadOptions::default().mask_and_scale(true) to decode them, or with false for the stored ones"
             );
+            return Err(file_error(path, reason));
         }
         Ok(array)
     }

@@ -223,7 +223,8 @@ async fn an_array_is_read_from_a_web_server() {
     }
 
     save_first_chunk(&directory.path().join("gaps"), "<i2", json!(-7), &[1, 0, 2, 0, 3, 0]);
-    let with_gaps = AnyArray::from_zarr(&cluster, &format!("{url}/gaps")).await.unwrap();
+    let stored = ZarrReadOptions::default().mask_and_scale(false);
+    let with_gaps = AnyArray::from_zarr_with(&cluster, &format!("{url}/gaps"), stored).await.unwrap();
     assert_eq!(chunk_of(&with_gaps).await.unwrap(), Chunk::new::<i16>(&[4], vec![1, 2, 3, -7]).unwrap());
     let error = AnyArray::from_zarr(&cluster, &format!("{url}/none")).await.unwrap_err();
     assert!(matches!(error, ArrayError::Missing { .. }), "{error}");
@@ -245,6 +246,25 @@ async fn a_default_fill_value_masks_nothing_and_wrong_metadata_is_named() {
         fs::write(directory.path().join(".zattrs"), json!({ name: "unknown" }).to_string()).unwrap();
         let error = decode().await.unwrap_err().to_string();
         assert!(error.contains(&format!("{name} is \"unknown\", which is not a number")), "{error}");
-        AnyArray::from_zarr(&cluster, path).await.unwrap();
+        AnyArray::from_zarr(&cluster, path).await.unwrap_err();
+        AnyArray::from_zarr_with(&cluster, path, ZarrReadOptions::default().mask_and_scale(false)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn packed_numbers_are_read_only_with_a_choice() {
+    let (cluster, directory) = (Cluster::local(1).await.unwrap(), tempfile::tempdir().unwrap());
+    let path = directory.path().to_str().unwrap();
+    save_first_chunk(directory.path(), "|u1", json!(0), &[0, 1, 255]);
+    fs::write(directory.path().join(".zattrs"), r#"{"scale_factor": 0.5}"#).unwrap();
+    let error = AnyArray::from_zarr(&cluster, path).await.unwrap_err().to_string();
+    assert!(error.contains("scale_factor") && error.contains("mask_and_scale(true)"), "{error}");
+
+    let decoded = Chunk::new::<f64>(&[4], vec![0.0, 0.5, 127.5, 0.0]).unwrap();
+    let stored = Chunk::new::<u8>(&[4], vec![0, 1, 255, 0]).unwrap();
+    for (decodes, expected) in [(true, decoded), (false, stored)] {
+        let options = ZarrReadOptions::default().mask_and_scale(decodes);
+        let array = AnyArray::from_zarr_with(&cluster, path, options).await.unwrap();
+        assert_eq!(array.compute_chunk().await.unwrap(), expected);
     }
 }

@@ -68,7 +68,7 @@ pub struct ZarrReadOptions {
 impl ZarrReadOptions {
     /// With `true`, elements are decoded as in xarray: those equal to `_FillValue` or `missing_value` become NaN, and
     /// the others `element * scale_factor + add_offset`. With `false` they stay as they are stored. Without this call
-    /// they stay too, and a warning is logged if the array has such an encoding.
+    /// an array with such an encoding is refused.
     ///
     /// Scaled elements are `f64`, but floats whose `_FillValue` is NaN keep their type. Integers that are only
     /// masked are `f32` up to 16 bits, and `f64` above.
