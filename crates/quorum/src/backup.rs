@@ -188,8 +188,6 @@ fn read_bytes(file: &mut impl Read, length: usize) -> Result<Vec<u8>, ReadError>
 
 #[cfg(test)]
 mod tests {
-    use starling_core::protocol::LedgerEntry;
-
     use super::*;
 
     fn write(parts: &[BackupPart], ledger: &LedgerState) -> Vec<u8> {
@@ -219,15 +217,9 @@ mod tests {
 
     #[test]
     fn a_backup_has_format_2_exactly_if_earlier_releases_would_lose_a_part() {
-        let (earlier, mut later) = (LedgerState::default(), LedgerState::default());
-        later.apply(LedgerEntry::UseProtocol16);
+        let ledger = &LedgerState::default();
         let [rows, snapshot, revoked] = all_parts();
-        for (part, ledger, magic) in [
-            (&rows, &earlier, MAGIC_1),
-            (&rows, &later, MAGIC_2),
-            (&snapshot, &earlier, MAGIC_2),
-            (&revoked, &earlier, MAGIC_2),
-        ] {
+        for (part, magic) in [(&rows, MAGIC_1), (&snapshot, MAGIC_2), (&revoked, MAGIC_2)] {
             let file = write(std::slice::from_ref(part), ledger);
             assert!(file.starts_with(magic), "{part:?}");
             let (parts, origin) = read(&file).unwrap();

@@ -18,7 +18,7 @@ use crate::share::Weight;
 use crate::wire::KeptName;
 
 use super::stored_weight::{split_weight, with_weight};
-use super::{Input, V11, V15, V16};
+use super::{Input, V11, V15};
 
 /// The bounds of the actors that are kept after they were given up: their number, and the size of their arguments.
 const GIVEN_UP_MAX: usize = 1_024;
@@ -60,9 +60,6 @@ pub enum LedgerEntry {
     GiveUpActor { name: String, reason: String, is_replaced: bool },
     /// As `ForgetActor`, and the actors of this name that were given up are forgotten too.
     DiscardActor(String),
-    /// Every node speaks protocol 16, and data that only this protocol reads may exist from here on. Earlier releases
-    /// refuse a ledger with this entry.
-    UseProtocol16,
 }
 
 /// A spawned actor that has failed for good. Voters keep its snapshot, and [`LedgerEntry::Actor`] with its spec revives it.
@@ -108,7 +105,6 @@ impl LedgerEntry {
             | LedgerEntry::Table(_)
             | LedgerEntry::SnapshotFloor(..) => V11,
             LedgerEntry::GiveUpActor { .. } | LedgerEntry::DiscardActor(_) => V15,
-            LedgerEntry::UseProtocol16 => V16,
         }
     }
 
@@ -204,7 +200,6 @@ impl LedgerState {
                 self.given_up.retain(|actor| actor.spec.name != name);
                 self.apply(LedgerEntry::ForgetActor(name));
             }
-            LedgerEntry::UseProtocol16 => {}
         }
     }
 

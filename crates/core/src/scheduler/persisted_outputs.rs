@@ -341,7 +341,6 @@ impl Scheduler {
             | LedgerEntry::SnapshotFloor(..)
             | LedgerEntry::GiveUpActor { .. }
             | LedgerEntry::DiscardActor(_)
-            | LedgerEntry::UseProtocol16
             | LedgerEntry::FireAndForgetFinished(..) => {}
             LedgerEntry::FireAndForget(fire_and_forget_entry) => self.on_fire_and_forget_logged(fire_and_forget_entry),
             LedgerEntry::Keep(persisted_entry) => {
@@ -381,7 +380,6 @@ impl Scheduler {
             | LedgerEntry::SnapshotFloor(..)
             | LedgerEntry::GiveUpActor { .. }
             | LedgerEntry::DiscardActor(_)
-            | LedgerEntry::UseProtocol16
             | LedgerEntry::WeightedLabel(..) => {}
             LedgerEntry::FireAndForget(fire_and_forget_entry) => {
                 warn_not_logged(fire_and_forget_entry.job, problem, effects);

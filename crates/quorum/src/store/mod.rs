@@ -609,9 +609,7 @@ impl Drop for DiskSpaceWait {
 fn has_data(entry: &RaftEntry) -> bool {
     match &entry.payload {
         EntryPayload::Normal(LedgerEntry::Table(batch)) => batch.writes.iter().any(|(key, _)| !is_metadata(key)),
-        EntryPayload::Normal(change) => {
-            !matches!(change, LedgerEntry::Founded(_) | LedgerEntry::JobsBelow(_) | LedgerEntry::UseProtocol16)
-        }
+        EntryPayload::Normal(change) => !matches!(change, LedgerEntry::Founded(_) | LedgerEntry::JobsBelow(_)),
         EntryPayload::Blank | EntryPayload::Membership(_) => false,
     }
 }
