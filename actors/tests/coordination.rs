@@ -152,12 +152,14 @@ async fn two_clients_share_locks_semaphores_and_events() {
     let guard = with_timeout(a.lock("left").acquire()).await.unwrap();
     let closed = tokio::spawn(async move {
         guard.lost().await;
-        guard.is_held()
+        assert!(!guard.is_held());
+        guard.release().await
     });
     drop(acquired);
     with_timeout(a.shutdown()).await;
     with_timeout(b.lock("left").acquire()).await.unwrap();
-    assert!(!with_timeout(closed).await.unwrap());
+    let error = with_timeout(closed).await.unwrap().unwrap_err();
+    assert!(matches!(&error, CoordinationError::LockLost(name) if name == "left"), "{error}");
     with_timeout(b.shutdown()).await;
 }
 

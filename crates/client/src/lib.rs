@@ -39,6 +39,8 @@ pub use cluster::{
     Cluster, ConnectOptions, Detached, ProfileError, ScatterOptions, SchedulerInfo, Scope, TaskRecording, TaskStream,
     WeakCluster,
 };
+#[doc(hidden)]
+pub use cluster::TYPE_RECORD_PREFIX;
 pub use cluster_error::ClusterError;
 pub use embed::{LocalOptions, ProcessesError};
 #[doc(hidden)]

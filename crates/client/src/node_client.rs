@@ -24,6 +24,9 @@ use super::pinning::PinListener;
 use starling_link::background::spawn_on;
 use starling_link::{Leaders, ServedDashboard};
 
+/// The beginning of the name of the job into which a node's tasks submit.
+pub(crate) const NODE_JOB_PREFIX: &str = "tasks on ";
+
 /// The client that the tasks and actors of a node share. It connects when it is used for the first time.
 #[doc(hidden)]
 pub struct NodeClient {
@@ -145,7 +148,7 @@ impl NodeClient {
 
     /// The client's display name.
     pub(crate) fn label(&self) -> String {
-        format!("tasks on {}", self.name)
+        format!("{NODE_JOB_PREFIX}{}", self.name)
     }
 
     /// The node's display name.

@@ -22,15 +22,19 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
 }
 
 /// As [`encode`], and refuses a value that would be read as another. `known_good` is the encoding of an earlier value
-/// that has passed, or empty. The same bytes need no second round trip.
+/// that has passed, or empty. The same bytes need fewer checks.
 pub fn encode_checked<T: Serialize + DeserializeOwned>(value: &T, known_good: &[u8]) -> Result<Bytes, String> {
     let reader = ReaderType::of::<T>();
-    let doubt = Check::new(reader.schema, Place::Alone, DEPTH_MAX).vet_for_cbor(value).err();
     let encoded = encode(value)?;
-    if let Some(doubt) = doubt {
+    let is_known = encoded == known_good;
+    // `Some(None)` has the bytes of `None`, so equal bytes do not prove that it is absent.
+    if is_known && !reader.schema.may_lose_some {
+        return Ok(encoded);
+    }
+    if let Err(doubt) = Check::new(reader.schema, Place::Alone, DEPTH_MAX).vet_for_cbor(value) {
         // The type may make up for the loss, as one that reads a `null` as `Some(None)` does.
         reader.check_round_trip(value, &encoded).map_err(|_| doubt)?;
-    } else if reader.schema.needs_round_trip && encoded != known_good {
+    } else if reader.schema.needs_round_trip && !is_known {
         reader.check_round_trip(value, &encoded).map_err(|error| error.to_string())?;
     }
     Ok(encoded)

@@ -26,7 +26,8 @@ types! {
     struct Wrapped { from: Account, to: (Account, ()) }
     struct Tree<T> { leaf: Option<T>, children: BTreeMap<String, Tree<T>> }
     enum Status { #[default] Paid, Refunded(Transfer) }
-    enum Appended { #[default] Settled, Refunded(Transfer), Lost }
+    enum Appended { #[default] #[serde(alias = "Paid")] Settled, Refunded(Transfer), Lost }
+    enum Replaced { #[default] Cancelled, Refunded(Transfer) }
     enum Prepended { Draft, #[default] Paid, Refunded(Transfer) }
     enum SwappedInside { #[default] Paid, Refunded(Swapped) }
 }
@@ -38,7 +39,7 @@ fn with_layout(value: &impl Serialize, layout: &[u8]) -> Vec<u8> {
 
 /// Why an `R` refuses a `W`, if it does.
 fn conflict<W: Default + Serialize + DeserializeOwned, R: DeserializeOwned>() -> Option<String> {
-    match decode::<R>(&with_layout(&W::default(), Schema::of::<W>().layout().unwrap())) {
+    match decode::<R>(&with_layout(&W::default(), Schema::of::<W>().full_layout().unwrap())) {
         Ok(_) => None,
         Err(DecodeError::Conflict(conflict)) => Some(conflict),
         Err(error) => panic!("{error}"),
@@ -69,6 +70,42 @@ fn what_postcard_would_misread_is_refused() {
     assert!(conflict::<Transfer, Longer>().unwrap().contains("the fields of Longer differ"));
     assert!(conflict::<Vec<Longer>, Vec<Transfer>>().unwrap().contains("the fields of Transfer differ"));
     assert!(conflict::<Transfer, Signed>().unwrap().contains("the fields of Signed differ"));
+}
+
+#[test]
+fn a_replaced_variant_is_refused() {
+    let conflict = conflict::<Status, Replaced>().unwrap();
+    assert!(conflict.contains("`Cancelled` has replaced another variant of Replaced"), "{conflict}");
+    assert!(conflict.contains("#[serde(alias)]"), "{conflict}");
+}
+
+#[test]
+fn a_plain_value_is_not_read_as_another_type() {
+    assert!(conflict::<i32, u32>().unwrap().contains("a signed integer is read as an unsigned integer"));
+    assert!(conflict::<f64, f32>().unwrap().contains("an `f64` is read as an `f32`"));
+    assert!(conflict::<bool, u8>().unwrap().contains("a `bool` is read as a `u8`"));
+    assert!(conflict::<char, String>().unwrap().contains("a `char` is read as a string"));
+    assert!(conflict::<String, Vec<u16>>().unwrap().contains("a string is read as a list"));
+    assert!(conflict::<Vec<i64>, Vec<u64>>().is_some());
+    assert!(conflict::<Option<u32>, u32>().is_some());
+    assert!(conflict::<Status, u32>().is_some());
+    assert!(conflict::<(u32, u32), u32>().is_some());
+    assert!(conflict::<[u32; 3], [u32; 2]>().is_some());
+    assert!(conflict::<BTreeMap<String, i8>, BTreeMap<String, u8>>().is_some());
+
+    assert_eq!(conflict::<u32, u64>(), None);
+    assert_eq!(conflict::<u32, Account>(), None);
+    assert_eq!(conflict::<Vec<String>, std::collections::VecDeque<Box<str>>>(), None);
+}
+
+#[test]
+fn a_layout_of_the_previous_release_is_compared_only_by_what_it_has() {
+    // The root, and one node of the kind `Byte` without names and children. It has no list of subkinds.
+    let byte_or_bool = [0, 1, 2, 0, 0];
+    assert_eq!(Schema::of::<u8>().full_layout().unwrap(), [&byte_or_bool[..], &[0]].concat());
+    assert_eq!(decode::<bool>(&with_layout(&true, &byte_or_bool)), Ok(true));
+    assert_eq!(decode::<u8>(&with_layout(&7_u8, &byte_or_bool)), Ok(7));
+    assert!(matches!(decode::<i64>(&with_layout(&7_u8, &byte_or_bool)), Err(DecodeError::Conflict(_))));
 }
 
 #[test]

@@ -248,10 +248,7 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
         let parameters = parameters.iter().map(|TaskParameter { name, written, data, .. }| {
             quote!(#private::JsonParameter { name: #name, written: #written, encode: #private::encode_json::<#data> })
         });
-        quote!(::std::option::Option::Some(#private::JsonEntry {
-            parameters: &[#(#parameters),*],
-            show: #private::show_json::<#output>,
-        }))
+        quote!(::std::option::Option::Some(#private::JsonEntry::new::<#output>(&[#(#parameters),*])))
     } else {
         quote!(::std::option::Option::None)
     };

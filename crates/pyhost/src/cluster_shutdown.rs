@@ -57,9 +57,7 @@ pub async fn wait_for_request(cluster: &Cluster) {
         match queue.get().await {
             Ok(request) if request.is_some() && request == proof(cluster, &scheduler) => break,
             // A value of another type would stay in the way.
-            Err(CoordinationError::Codec(error)) if error.is_conflict() => {
-                drop(cluster.queue::<()>(REQUEST_QUEUE, REQUESTS_MAX).try_get().await);
-            }
+            Err(CoordinationError::Codec(_)) => drop(queue.discard_first().await),
             Ok(_) | Err(_) => sleep(POLL_INTERVAL).await,
         }
     }

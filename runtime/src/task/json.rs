@@ -9,7 +9,7 @@ use serde_json::Deserializer;
 use super::{Call, TaskDef, Tasks};
 use crate::deep;
 use crate::suggest::distance_if_near;
-use crate::value::{self, CodecError, Data, Encoded, Value};
+use crate::value::{self, CodecError, Data, Encoded, OutputType, TaskOutput, Value};
 
 /// The number of names that an error lists.
 const LISTED_NAMES_MAX: usize = 8;
@@ -23,6 +23,15 @@ pub struct JsonEntry {
     pub parameters: &'static [JsonParameter],
     /// Writes its result as JSON.
     pub show: fn(&Value) -> Result<String, JsonResultError>,
+    /// The type of its result.
+    pub output: Option<OutputType>,
+}
+
+impl JsonEntry {
+    /// The entry of a task that returns a `T`.
+    pub const fn new<T: Data>(parameters: &'static [JsonParameter]) -> JsonEntry {
+        JsonEntry { parameters, show: show_json::<T>, output: T::TYPE }
+    }
 }
 
 /// A parameter of a task. Written by the macro.
@@ -184,7 +193,7 @@ fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, serde_json::Error> {
 
 /// Writes a value that is a `T` as JSON. The macro names this function for each result. A [`Buffer`](value::Buffer) and
 /// [`Parts`](crate::parts::Parts) become their sizes, and a number that is not finite becomes `null`.
-pub fn show_json<T: Data>(value: &Value) -> Result<String, JsonResultError> {
+fn show_json<T: Data>(value: &Value) -> Result<String, JsonResultError> {
     // This stack is as large as the one for which the codec limits the depth of values.
     deep::on_deep_stack(u64::MAX, || {
         let result = value.get::<T>()?;

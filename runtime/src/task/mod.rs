@@ -39,7 +39,7 @@ pub use origin::current_origin;
 #[doc(hidden)]
 pub use inventory;
 pub use json::{
-    ArrayProblem, JsonArgumentError, JsonCallError, JsonEntry, JsonParameter, JsonResultError, encode_json, show_json,
+    ArrayProblem, JsonArgumentError, JsonCallError, JsonEntry, JsonParameter, JsonResultError, encode_json,
 };
 
 use std::collections::BTreeMap;

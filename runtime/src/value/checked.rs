@@ -53,14 +53,6 @@ impl Encoded {
     }
 }
 
-impl CodecError {
-    /// Returns whether a value was refused because it was written as another type.
-    #[doc(hidden)]
-    pub fn is_conflict(&self) -> bool {
-        matches!(self, CodecError::Decode { source: CONFLICT, .. })
-    }
-}
-
 /// A head by position with its buffers. `None` if it would be misread.
 type Written = Option<(Vec<u8>, Vec<Bytes>)>;
 

@@ -12,3 +12,4 @@ mod order;
 mod program;
 mod topics;
 mod traces;
+mod values;

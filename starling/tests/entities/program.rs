@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use starling::entities::{Context, Durable, Entity, EntityError, Handler};
 
 /// The number of registered types.
-pub(crate) const TYPES: usize = 2;
+pub(crate) const TYPES: usize = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Account {

@@ -69,7 +69,7 @@ async fn equal_keys_are_one_group_whose_items_keep_their_order() {
         assert_eq!(sorted(numbers().foldby(key(), Vec::new(), push, chain).collect().await.unwrap()), groups);
 
         let folders = Bag::from_sequence(&cluster, Vec::from_iter((0..FOLDERS).map(folder)), 2).unwrap();
-        let pairs = numbers().join(folders, key(), task!(|path: &PathBuf| -> &Path { path.as_path() }));
+        let pairs = numbers().join(folders, key(), task!(|path: &Path| -> &Path { path }));
         assert_eq!(sorted(pairs.collect().await.unwrap()), Vec::from_iter((0..ITEMS).map(|n| (n, folder(n)))));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use starling_client::TYPE_RECORD_PREFIX;
 use starling_core::protocol::{Input, LedgerState};
 use starling_core::wire::KeptName;
 
@@ -36,7 +37,7 @@ pub(crate) fn message(directory: &Path, ledger: &LedgerState) -> String {
         format_names("actors", ledger.actors.keys().cloned().chain(python_actors)),
         format_names("events that are set", state.set_events().cloned()),
         format_names("queues", state.filled_queues().cloned()),
-        format_names("variables", state.variables().keys().cloned()),
+        format_names("variables", state.variables().keys().filter(|name| !name.starts_with(TYPE_RECORD_PREFIX)).cloned()),
         format_names("topics", state.topic_names()),
         state.has_metadata().then(|| "metadata".to_owned()),
     ];

@@ -84,7 +84,8 @@ impl Cluster {
         calls: impl IntoIterator<Item = Call<R>>,
     ) -> Result<Detached<R>, ClientError> {
         let calls = calls.into_iter().map(Call::into_parts).collect::<Result<Vec<_>, _>>()?;
-        let types = vec![R::TYPE; calls.len()];
+        // A call by name has no type, but its task has.
+        let types: Vec<_> = calls.iter().map(|parts| R::TYPE.or_else(|| parts.def.json.as_ref()?.output)).collect();
         let job = self.client.detach_calls(self.name.to_string(), calls, self.priority).await?;
         self.record_types(&KeptName::Job(job), &[], &types).await;
         Ok(Detached::new(job))
@@ -212,7 +213,7 @@ impl Cluster {
         self.record_types(&name, &tasks, &vec![T::TYPE; tasks.len()]).await;
         let kept = self.client.persist_tasks(name.clone(), &tasks, false).await;
         if kept.as_ref().is_err_and(|error| !matches!(error, ClientError::SchedulerLost(_))) {
-            self.forget_types(&name, &tasks).await;
+            self.forget_types_unless_kept(&name, &tasks).await;
         }
         kept
     }

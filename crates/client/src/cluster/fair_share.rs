@@ -2,6 +2,7 @@
 
 use starling_core::ids::JobId;
 use starling_core::share::{JobShare, WeightError};
+use starling_core::wire::KeptName;
 use starling_runtime::task::ClientError;
 
 use super::Cluster;
@@ -33,6 +34,11 @@ impl Cluster {
     /// [`ClientError::SchedulerLost`] if no scheduler can be found. [`ClientError::NotForgotten`] if the voters may
     /// still have a detached job. Then the job continues, and may be cancelled again.
     pub async fn cancel_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
-        self.client.cancel_any_job(job).await
+        let was_detached = self.client.persisted_tasks(KeptName::Job(job)).await?.is_some();
+        let cancelled = self.client.cancel_any_job(job).await?;
+        if was_detached {
+            self.forget_types_unless_kept(&KeptName::Job(job), &[]).await;
+        }
+        Ok(cancelled)
     }
 }

@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use super::Cluster;
 use crate::coordination::{CoordinationError, Variable};
 
-/// The prefix of the names of the variables.
-const VARIABLE_PREFIX: &str = "$types";
+/// The prefix of the names of the variables that have the types of kept outputs.
+pub const TYPE_RECORD_PREFIX: &str = "$types ";
 /// The longest wait for a change of a record, as while the voters' disks are full.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -69,7 +69,7 @@ impl Cluster {
                 format!("{} {hash:016x}", tasks.first()?.job.0)
             }
         };
-        Some(self.variable(format!("{VARIABLE_PREFIX} {suffix}")))
+        Some(self.variable(format!("{TYPE_RECORD_PREFIX}{suffix}")))
     }
 
     /// Stores the types of kept outputs, in their order. A detached job needs no `tasks`. The outputs are worth more
@@ -93,6 +93,16 @@ impl Cluster {
         }
     }
 
+    /// As [`Cluster::forget_types`], unless these outputs are still kept.
+    pub(super) async fn forget_types_unless_kept(&self, name: &KeptName, tasks: &[TaskId]) {
+        let is_other_data_set = |kept: Vec<TaskId>| matches!(name, KeptName::DataSet(_)) && kept != tasks;
+        if self.type_record(name, tasks).is_some()
+            && self.client.persisted_tasks(name.clone()).await.is_ok_and(|kept| kept.is_none_or(is_other_data_set))
+        {
+            self.forget_types(name, tasks).await;
+        }
+    }
+
     /// Makes each future fail whose kept output would be misread as a `T`.
     pub(super) async fn check_types<T: TaskOutput>(
         &self,
@@ -107,8 +117,8 @@ impl Cluster {
             error => ClientError::SchedulerLost(format!("the types of {name} cannot be read: {error}")),
         })?;
         let (mut unchecked, mut checked) = (futures.into_iter(), Vec::with_capacity(tasks.len()));
+        let subject = format!("an output of {name}");
         for TypeRun { outputs, written } in runs.unwrap_or_default() {
-            let subject = format!("an output of {name}");
             let error = written.and_then(|written| expected.check_reads(&subject, &written.name, &written.layout).err());
             checked.extend(unchecked.by_ref().take(outputs).map(|future| match &error {
                 Some(error) => future.mistyped(error.clone()),

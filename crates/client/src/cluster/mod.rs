@@ -43,6 +43,7 @@ mod vitals;
 
 pub use self::detached::Detached;
 pub use self::introspection::{SchedulerInfo, Scope};
+pub use self::kept_types::TYPE_RECORD_PREFIX;
 pub use self::profiling::ProfileError;
 pub use self::scatter::ScatterOptions;
 pub use self::task_stream::TaskRecording;

@@ -14,6 +14,7 @@ use starling_runtime::value::Value;
 
 use super::Cluster;
 use crate::job::FailureClaim;
+use crate::node_client::NODE_JOB_PREFIX;
 
 /// The initial and maximum interval between polls for unfinished tasks.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
@@ -109,8 +110,8 @@ impl Cluster {
         }
     }
 
-    /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost in the meantime is omitted, because the job of
-    /// its tasks ends with it.
+    /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost in the meantime is omitted, because it submits
+    /// no further tasks.
     async fn submitted_by_tasks(&self) -> Result<BTreeMap<NodeId, (JobId, u32, bool)>, ClientError> {
         let mut by_node = BTreeMap::new();
         for (node, submitted) in self.run(Call::<(JobId, u32, bool)>::new(&SUBMITTED_BY_TASKS)).await? {
@@ -145,10 +146,11 @@ impl Cluster {
         failure.map_or(Ok(()), |failure| Err(ClientError::Failed(failure)))
     }
 
-    /// Waits until these jobs have no unfinished tasks.
+    /// Waits until these jobs have no unfinished tasks, and no task of a lost node's job can run.
     async fn wait_for_jobs(&self, jobs: &[JobId]) -> Result<(), ClientError> {
         let [mut interval, interval_max] = POLL_INTERVALS;
-        while self.jobs().await?.iter().any(|job| jobs.contains(&job.job) && has_work(job)) {
+        let is_busy = |job: &JobSummary| (jobs.contains(&job.job) && has_work(job)) || is_running_for_lost_node(job);
+        while self.jobs().await?.iter().any(is_busy) {
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(interval_max);
         }
@@ -158,4 +160,11 @@ impl Cluster {
 
 fn has_work(job: &JobSummary) -> bool {
     job.waiting + job.queued + job.no_worker + job.processing > 0
+}
+
+/// The fire-and-forget tasks that a node's tasks have submitted outlive the node. Those that no worker may run do not
+/// count, since they may be restricted to that node.
+fn is_running_for_lost_node(job: &JobSummary) -> bool {
+    let is_orphaned = !job.has_client && !job.is_detached && job.name.starts_with(NODE_JOB_PREFIX);
+    is_orphaned && job.queued + job.processing > 0
 }

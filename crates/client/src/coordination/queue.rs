@@ -11,8 +11,8 @@ use starling_runtime::value::{CodecError, Data, Encoded};
 use super::CoordinationError;
 use crate::cluster::Cluster;
 
-/// A cluster-wide FIFO queue: [`Cluster::queue`]. Each value is delivered once. All users of a name must use the same
-/// type `T`.
+/// A cluster-wide FIFO queue: [`Cluster::queue`]. Each value is delivered once. Getting a value as another type than
+/// it was put is an error.
 pub struct Queue<T> {
     cluster: Cluster,
     name: String,
@@ -84,8 +84,8 @@ impl<T: Data> Queue<T> {
     /// the queue, unless the client dies at that moment.
     ///
     /// # Errors
-    /// Any [`CoordinationError`]. A value of another type stays at the front of the queue, for a reader that has its
-    /// type. To drop that value, get it from a `Queue<()>` of the same name.
+    /// Any [`CoordinationError`]. A value that is not a `T` stays at the front of the queue, for a reader that has its
+    /// type. [`Queue::discard_first`] removes it.
     pub async fn get(&self) -> Result<T, CoordinationError> {
         loop {
             if let Some(value) = self.get_within(None).await? {
@@ -116,11 +116,22 @@ impl<T: Data> Queue<T> {
         let session = self.cluster.coordination()?;
         let Outcome::Value(value) = session.ask(Ask::Change(get), timeout).await? else { return Ok(None) };
         let decoded = decode(&value);
-        if matches!(&decoded, Err(CoordinationError::Codec(error)) if error.is_conflict()) {
-            let put_back = Change::PutBack { queue: self.name.clone(), value };
-            session.ask(Ask::Change(put_back), None).await?;
+        if decoded.is_err() {
+            // Unlike a request, this is not cancelled if the future is dropped.
+            session.send_one_way(Change::PutBack { queue: self.name.clone(), value });
+            // The program may end at this error, so a round trip makes sure that the value has arrived.
+            self.len().await?;
         }
         decoded.map(Some)
+    }
+
+    /// Removes the first value without decoding it, unless somebody waits for one. Returns whether it did.
+    ///
+    /// # Errors
+    /// [`CoordinationError`].
+    pub async fn discard_first(&self) -> Result<bool, CoordinationError> {
+        let get = Ask::Change(Change::Get { queue: self.name.clone() });
+        Ok(matches!(self.cluster.coordination()?.ask(get, Some(Duration::ZERO)).await?, Outcome::Value(_)))
     }
 
     /// The number of values in the queue.

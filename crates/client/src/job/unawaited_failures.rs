@@ -16,7 +16,7 @@ use super::JobClient;
 /// The largest number of origins whose failures a client keeps. The oldest failure makes room.
 const ORIGINS_MAX: usize = 1024;
 
-/// The latest failure of each origin.
+/// The first failure of each origin, since later ones may follow from it, and the time of its latest failure.
 pub(super) struct UnawaitedFailures {
     connected_at: Instant,
     by_origin: BTreeMap<JobId, (Instant, TaskFailure)>,
@@ -48,7 +48,8 @@ impl UnawaitedFailures {
                 TaskFailure { task, name: "a fire-and-forget task".to_owned(), node: None, cause }
             }
         };
-        self.by_origin.insert(origin, (Instant::now(), failure));
+        let now = Instant::now();
+        self.by_origin.entry(origin).and_modify(|(failed_at, _)| *failed_at = now).or_insert((now, failure));
         if self.by_origin.len() > ORIGINS_MAX
             && let Some((&oldest, _)) = self.by_origin.iter().min_by_key(|(_, (failed_at, _))| *failed_at)
         {

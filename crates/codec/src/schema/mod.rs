@@ -10,6 +10,7 @@ use std::any::{TypeId, type_name};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::iter::successors;
 use std::sync::OnceLock;
 
 use parking_lot::{Mutex, RwLock};
@@ -35,6 +36,8 @@ pub struct Schema {
     built_in_nodes: OnceLock<Vec<Node>>,
     /// True if serde may read a part of the type through a buffer, behind which the probe cannot see.
     pub(crate) needs_round_trip: bool,
+    /// False if no `Some` in the type can be around a value that CBOR writes as `null`.
+    pub(crate) may_lose_some: bool,
     /// The variants that are known to arrive as themselves, although the reader does not list their names.
     pub(crate) verified_variants: RwLock<BTreeSet<WrittenVariant>>,
     layout: OnceLock<Option<Vec<u8>>>,
@@ -99,9 +102,11 @@ impl Schema {
         }
         // This runs the program's code, so the lock is not held.
         let nodes = if built_in::is_built_in(type_name) { Vec::new() } else { reader::read_nodes(probe) };
+        let needs_round_trip = nodes.iter().any(|node| node.is_buffered || node.has_unknown_child());
         let schema = Schema {
             probe,
-            needs_round_trip: nodes.iter().any(|node| node.is_buffered || node.has_unknown_child()),
+            needs_round_trip,
+            may_lose_some: needs_round_trip || nodes.is_empty() || has_option_of_null(&nodes),
             nodes,
             built_in_nodes: OnceLock::new(),
             verified_variants: RwLock::default(),
@@ -176,6 +181,17 @@ impl Schema {
     pub(crate) fn child(&self, node: Option<&Node>, position: usize) -> Option<&Node> {
         self.nodes.get((*node?.children.get(position)?)? as usize)
     }
+}
+
+/// Returns whether one of these types is an `Option` whose content may be written as `null`.
+fn has_option_of_null(nodes: &[Node]) -> bool {
+    let content_of = |node: &Node| nodes.get((*node.children.first()?)? as usize);
+    nodes.iter().filter(|node| node.kind == Kind::Option).any(|option| {
+        // Newtypes may form a cycle.
+        let mut contents = successors(content_of(option), |newtype| content_of(newtype)).take(nodes.len());
+        let content = contents.find(|node| node.kind != Kind::Newtype);
+        content.is_none_or(|node| matches!(node.kind, Kind::Option | Kind::Unit | Kind::Any))
+    })
 }
 
 fn encode_layout(layout: &Layout) -> Option<Vec<u8>> {
