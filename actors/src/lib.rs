@@ -23,7 +23,7 @@ pub mod backup {
 
 pub use data_dir::DataDir;
 #[doc(hidden)]
-pub use data_dir::SkippedDirectory;
+pub use data_dir::{SkipReason, SkippedDirectory};
 #[cfg(feature = "entities")]
 pub use node::entities::{admin_of, recover, restore, restore_replacing};
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::cluster::{ClusterLabel, has_state};
 use super::stored::{StoredDirectories, StoredDirectory};
-use super::{DataDir, LOCK_FILE, QUORUM_DIRECTORY, machine, superseded};
+use super::{DataDir, LOCK_FILE, QUORUM_DIRECTORY, machine};
 
 /// A default directory with entities, actors, jobs or data sets, which a node does not resume by itself.
 #[doc(hidden)]
@@ -13,10 +13,20 @@ use super::{DataDir, LOCK_FILE, QUORUM_DIRECTORY, machine, superseded};
 pub struct SkippedDirectory {
     /// The directory with the stored work.
     pub path: PathBuf,
-    /// The other host name to which the directory belongs. `None` if it is this host's, and was superseded.
-    pub other_host: Option<String>,
+    /// Why the node does not resume it.
+    pub reason: SkipReason,
     /// The directory in which the node would bootstrap the new cluster.
     pub new_path: PathBuf,
+}
+
+/// The reason why a node does not resume a [`SkippedDirectory`].
+#[doc(hidden)]
+#[derive(Debug, PartialEq, Eq)]
+pub enum SkipReason {
+    /// The directory belongs to another host name, if it names any.
+    OtherHost(Option<String>),
+    /// Another cluster has replaced the directory's at its address.
+    Superseded,
 }
 
 impl DataDir {
@@ -27,7 +37,7 @@ impl DataDir {
         let label = ClusterLabel(label);
         let stored = StoredDirectories::find(self, &label);
         let resumable = if stored.own.is_empty() { &stored.adopted } else { &stored.own };
-        if resumable.iter().any(|stored| !superseded::applies_to(&stored.path, false)) {
+        if resumable.iter().any(|stored| !stored.is_superseded()) {
             return None;
         }
         let of_other_names = stored.of_other_hosts.iter().filter(|stored| self.is_default_on_any_host(&stored.path));
@@ -40,9 +50,10 @@ impl DataDir {
         let host = machine::name();
         let is_free =
             |path: &PathBuf| !has_state(path) && (machine::owner(path).is_none() || machine::owner(path) == host);
-        let new_path = self.usable_candidates(Some(&label), None, false).into_iter().find(is_free)?;
-        let other_host = skipped.host().filter(|owner| Some(owner) != host.as_ref());
-        Some(SkippedDirectory { path: skipped.path.clone(), other_host, new_path })
+        let new_path = self.usable_candidates(Some(&label), None).into_iter().find(is_free)?;
+        let reason =
+            if skipped.is_superseded() { SkipReason::Superseded } else { SkipReason::OtherHost(skipped.host()) };
+        Some(SkippedDirectory { path: skipped.path.clone(), reason, new_path })
     }
 
     /// True if the same options lead to `path`, under this host name or another one.

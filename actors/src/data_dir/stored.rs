@@ -8,7 +8,7 @@ use starling_runtime::mesh::Multiaddr;
 
 use super::addresses::RecordedAddresses;
 use super::cluster::{ClusterLabel, has_state};
-use super::{DataDir, LOCK_FILE, QUORUM_DIRECTORY, joining, machine, peers};
+use super::{DataDir, LOCK_FILE, QUORUM_DIRECTORY, joining, machine, peers, superseded};
 
 /// The directory below the state directory in which nodes without a fixed port have theirs.
 const NUMBERED_PARENT: &str = "joined";
@@ -37,6 +37,10 @@ impl StoredDirectory {
         let joined = RecordedAddresses::read(&self.path).joined;
         addrs.iter().any(|addr| joined.contains(&addr.to_string()))
             || peers::read(&self.path).iter().any(|peer| peer.addrs.iter().any(|addr| addrs.contains(addr)))
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        superseded::is_marked(&self.path)
     }
 
     pub(crate) fn is_in_use(&self) -> bool {

@@ -11,7 +11,6 @@ use starling_client::DataError;
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::whole_file;
 
-use super::addresses::RecordedAddresses;
 use super::cluster::has_state;
 use super::machine;
 use super::stored::{self, StoredDirectory};
@@ -20,15 +19,8 @@ use super::stored::{self, StoredDirectory};
 const SUPERSEDED_FILE: &str = "superseded";
 
 /// True if a node must pass over this default directory, unless its cluster lists it as a voter.
-///
-/// The directory of a cluster's first node is marked if another cluster answers at the address of a former peer. A start
-/// without `--join` names no such address, so it still resumes that directory.
-pub(crate) fn applies_to(directory: &Path, has_join: bool) -> bool {
-    has_state(directory) && is_marked(directory) && (has_join || !RecordedAddresses::read(directory).joined.is_empty())
-}
-
-fn is_marked(directory: &Path) -> bool {
-    directory.join(SUPERSEDED_FILE).exists()
+pub(crate) fn is_marked(directory: &Path) -> bool {
+    has_state(directory) && directory.join(SUPERSEDED_FILE).exists()
 }
 
 /// The default directories of this host that have a cluster's state, are not in use, and have no mark yet. A directory
@@ -92,19 +84,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_passes_over_a_marked_directory() {
+    fn a_node_passes_over_a_marked_directory() {
         let state = tempfile::tempdir().unwrap();
         let fixed = DataDir::At(state.path().join("node-9000"));
         let numbered = DataDir::FirstFree(state.path().join("joined"));
-        for (default, old, new) in [(fixed, "node-9000", "node-9000+1"), (numbered, "joined/1", "joined/2")] {
+        for (default, old, new) in [(fixed, "node-9000", "node-9000-default+1"), (numbered, "joined/1", "joined/2")] {
             let old = directory_with_state(state.path().join(old));
-            let chosen = |has_join| claim(&default, Some(&ClusterLabel(None)), None, has_join).unwrap().path;
-            assert_eq!(chosen(true), old);
+            let chosen = || claim(&default, Some(&ClusterLabel(None)), None).unwrap().path;
+            assert_eq!(chosen(), old);
             mark(&old, &addrs()).unwrap();
-            assert_eq!(chosen(true), state.path().join(new));
-            assert_eq!(chosen(false), old, "the first node of a cluster has joined at no address");
+            assert_eq!(chosen(), state.path().join(new));
             unmark(&old);
-            assert_eq!(chosen(true), old);
+            assert_eq!(chosen(), old);
         }
     }
 }

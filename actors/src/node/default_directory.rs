@@ -54,7 +54,7 @@ pub(super) async fn claim(directory: &DataDir, config: &NodeConfig, options: &Me
 }
 
 async fn claim_explicit(directory: &DataDir, config: &NodeConfig) -> Result<Claim, DataError> {
-    let claimed = data_dir::claim_with_retry(directory, None, None, !config.join.is_empty()).await?;
+    let claimed = data_dir::claim_with_retry(directory, None, None).await?;
     let stored = StoredDirectory::at(&claimed.path).filter(|stored| !config.join.is_empty() && stored.has_vote());
     Ok(match stored {
         Some(stored) if stored.has_recorded(&discovery::with_resolved(&config.join).await) => Claim::Voter(claimed),
@@ -123,17 +123,13 @@ impl Search<'_> {
         self.running.as_ref().map_or_else(|| stored.has_recorded(&self.join), |running| running.owns(&stored.path))
     }
 
-    fn is_superseded(&self, stored: &StoredDirectory) -> bool {
-        superseded::applies_to(&stored.path, !self.config.join.is_empty())
-    }
-
     /// True if nobody answers, and all directories that the node could resume are superseded. If their cluster is the one
     /// that comes back, it needs their votes.
     fn must_wait_for_superseded_vote(&self) -> bool {
         let own = || self.stored.own.iter().chain(&self.stored.adopted).filter(|stored| !stored.is_in_use());
         self.running.is_none()
             && !self.options.bootstraps_together
-            && own().all(|stored| self.is_superseded(stored))
+            && own().all(StoredDirectory::is_superseded)
             && own().any(|stored| stored.has_recorded(&self.join) && stored.has_vote())
     }
 
@@ -158,7 +154,7 @@ impl Search<'_> {
             Some(running) if running.voters.contains(&stored.node) => true,
             // Only a leader knows for sure that the vote has gone to another node.
             Some(running) if running.term.is_some() => false,
-            _ => !self.is_superseded(stored) && stored.has_vote(),
+            _ => !stored.is_superseded() && stored.has_vote(),
         }
     }
 
@@ -183,13 +179,13 @@ impl Search<'_> {
         let is_fit = |stored: &&StoredDirectory| {
             if self.config.join.is_empty() { self.stored.own.is_empty() } else { self.is_of_cluster(stored) }
         };
-        let adopted = self.stored.adopted.iter().filter(|stored| !self.is_superseded(stored));
+        let adopted = self.stored.adopted.iter().filter(|stored| !stored.is_superseded());
         adopted.filter(is_fit).find_map(|stored| data_dir::claim_at(&stored.path).ok())
     }
 
     async fn adopt(&mut self) -> Result<Option<Claim>, DataError> {
         // If these options have been in the cluster before, the other directories are those of other nodes here.
-        let is_usable = |stored: &StoredDirectory| !stored.is_in_use() && !self.is_superseded(stored);
+        let is_usable = |stored: &StoredDirectory| !stored.is_in_use() && !stored.is_superseded();
         let is_known = self.stored.own.iter().any(|stored| self.is_of_cluster(stored) && is_usable(stored))
             || self.stored.of_workers.iter().any(|stored| stored.has_recorded(&self.join) && !stored.is_in_use());
         if is_known {
@@ -206,7 +202,7 @@ impl Search<'_> {
         let mut listed: Vec<&StoredDirectory> = self.stored.of_other_ports.iter().collect();
         listed.retain(|stored| running.voters.contains(&stored.node) || running.learners.contains(&stored.node));
         listed.retain(|stored| running.owns(&stored.path) && !running.members.contains(&stored.node));
-        listed.retain(|stored| running.voters.contains(&stored.node) || !self.is_superseded(stored));
+        listed.retain(|stored| running.voters.contains(&stored.node) || !stored.is_superseded());
         // A scheduler that shares its machine with this node needs its directory itself.
         listed.retain(|stored| self.config.role == NodeRole::Scheduler || !is_scheduler(stored));
         listed.sort_by_key(|stored| !running.voters.contains(&stored.node));
@@ -273,8 +269,7 @@ impl Search<'_> {
     }
 
     async fn claim_by_options(&self) -> Result<Claim, DataError> {
-        let (running, has_join) = (self.running.as_ref(), !self.config.join.is_empty());
-        let claimed = data_dir::claim_with_retry(self.directory, Some(self.label), running, has_join).await;
+        let claimed = data_dir::claim_with_retry(self.directory, Some(self.label), self.running.as_ref()).await;
         // The mark is about a state that an operator has deleted.
         if let Ok(claimed) = &claimed
             && !data_dir::has_state(&claimed.path)
@@ -318,7 +313,7 @@ impl Search<'_> {
         let of_other_ports = self.stored.of_other_ports.iter().filter(is_relevant);
         let of_other_ports = of_other_ports.map(|stored| (stored, "was for another --listen or --join:".to_owned()));
         let own = self.stored.own.iter().chain(&self.stored.adopted);
-        let superseded = own.filter(|stored| self.running.is_none() && self.is_superseded(stored));
+        let superseded = own.filter(|stored| self.running.is_none() && stored.is_superseded());
         let superseded = superseded.map(|stored| (stored, "another cluster has superseded:".to_owned()));
         for (stored, reason) in of_other_hosts.chain(of_other_ports).chain(superseded).take(NAMED_MAX) {
             let (path, option) = (stored.path.display(), data_dir_option(&stored.path));

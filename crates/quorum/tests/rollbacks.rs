@@ -1,5 +1,7 @@
 //! Voters whose files were rolled back to an earlier copy.
 
+#![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
+
 mod common;
 
 use std::collections::BTreeSet;

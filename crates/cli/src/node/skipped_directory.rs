@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use starling_actors::{DataDir, SkippedDirectory};
+use starling_actors::{DataDir, SkipReason, SkippedDirectory};
 
 use crate::error::CliError;
 use crate::text::shell::shell_quote;
@@ -18,12 +18,11 @@ pub(super) fn check(default: &DataDir, label: Option<String>) -> Result<(), CliE
 }
 
 fn explain(skipped: &SkippedDirectory, args: &[OsString]) -> String {
-    let (reason, condition) = match &skipped.other_host {
-        Some(host) => (
-            format!("it belongs to the host name {host:?}"),
-            "If this machine was renamed, and is no clone, resume that cluster",
-        ),
-        None => ("another cluster has superseded it".to_owned(), "To resume that cluster"),
+    let if_renamed = "If this machine was renamed, and is no clone, resume that cluster";
+    let (reason, condition) = match &skipped.reason {
+        SkipReason::OtherHost(Some(host)) => (format!("it belongs to the host name {host:?}"), if_renamed),
+        SkipReason::OtherHost(None) => ("it belongs to another host name".to_owned(), if_renamed),
+        SkipReason::Superseded => ("another cluster has superseded it".to_owned(), "To resume that cluster"),
     };
     format!(
         "the data directory {} has entities, actors, jobs or data sets, but {reason}, so this node does not start.\n\
@@ -55,7 +54,7 @@ mod tests {
     fn both_commands_repeat_the_options_of_the_node() {
         let skipped = SkippedDirectory {
             path: "/state/node-8786".into(),
-            other_host: Some("alpha".to_owned()),
+            reason: SkipReason::OtherHost(Some("alpha".to_owned())),
             new_path: "/my state/node-8786-beta".into(),
         };
         let text = explain(&skipped, &["starling", "--name", "first node"].map(OsString::from));

@@ -64,6 +64,32 @@ def test_a_superseded_vote_is_resumed_by_its_own_cluster_or_by_the_option(lab: L
     eventually(lambda: len(ash.live_voters()) == 3, first, waiting, explicit)
 
 
+def test_a_superseded_directory_with_a_data_set_is_not_resumed_without_join_either(lab: Lab) -> None:
+    ash, birch = lab.add("ash", "birch")
+    first = lab.usual_command(ash, *WITH_PYTHON).ready()
+    ash.python(PUBLISH).succeeds()
+    second = birch.join("--role", "scheduler").ready()
+    eventually(lambda: len(ash.status().get("members", [])) == 2, first, second)
+    second.stop()
+    first.stop()
+    birch.starling("--role", "scheduler", "--data-dir", "new").ready()
+    ash.starling("--join", birch.address, "--role", "worker", "--threads", "1").ready().stop()
+    assert marks_on(ash) == ["node-8786"]
+    assert "another cluster has superseded it" in lab.usual_command(ash).fails()
+
+
+def test_a_directory_that_cannot_be_marked_does_not_stop_the_node(lab: Lab) -> None:
+    ash, birch = lab.add("ash", "birch")
+    first = lab.usual_command(ash).ready()
+    second = birch.join("--role", "auto").ready()
+    second.stop()
+    first.stop()
+    old = f"{lab.home}/.local/state/starling/joined/1"
+    birch.sh(f"mount --bind {old} {old} && mount -o remount,bind,ro {old}")
+    ash.starling("--role", "scheduler", "--data-dir", "new").ready()
+    assert "could not be marked as superseded" in birch.join("--role", "worker").ready().output
+
+
 def test_a_renamed_host_with_a_data_set_exits_and_prints_two_commands_that_work(lab: Lab) -> None:
     ash = lab.machine("ash")
     first = lab.usual_command(ash, *WITH_PYTHON).ready()
@@ -72,6 +98,8 @@ def test_a_renamed_host_with_a_data_set_exits_and_prints_two_commands_that_work(
     for name in ("ash.example", "oak"):
         ash.sh(f"hostname {name}")
         output = lab.usual_command(ash, *WITH_PYTHON).fails()
+    launched = ash.start(sys.executable, "-m", "starling.launch", "scheduler")
+    launched.ready().stop()
     resume, start_anew = (line for line in output.splitlines() if line.startswith("    "))
     assert sys.executable in resume
 
