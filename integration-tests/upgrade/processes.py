@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 TIMEOUT_SECONDS = 120
@@ -176,3 +176,10 @@ class ServiceProcess(ClientProcess):
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
         self.process, _ = cluster.spawn(name, build, command, **pipes)
         self.stored = self.read()
+
+
+class TaskProcess(ServiceProcess):
+    """A process of `tasks.rs`, which only this tree builds. Its answers are the number of its rounds."""
+
+    def __init__(self, cluster, name, build):
+        super().__init__(cluster, name, replace(build, service=str(Path(build.service).with_name("upgrade-tasks"))))

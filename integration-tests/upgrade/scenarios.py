@@ -10,7 +10,7 @@ import sys
 import time
 from dataclasses import replace
 
-from processes import Build, Cluster, ServiceProcess, wait_for
+from processes import Build, Cluster, ServiceProcess, TaskProcess, wait_for
 
 
 def upgrade(cluster, name, new):
@@ -148,6 +148,19 @@ def entities_change_while_their_voters_and_hosts_are_replaced(cluster, old, new)
     cluster.clients.extend(hosts.values())
 
 
+def a_program_with_rust_tasks_computes_under_either_leader(cluster, old, new):
+    cluster.start_node("scheduler", old, "scheduler")
+    cluster.start_node("local", old, "worker")
+    program = TaskProcess(cluster, "program", new)
+    program.ask()
+    for name in ["scheduler", "local"]:
+        cluster.nodes[name].stop()
+        cluster.nodes[name].start(new)
+        wait_for("leader with all workers", lambda: is_whole(cluster, new, 1))
+        program.ask()
+    cluster.clients.append(program)
+
+
 def tickets_are_bound_once_every_node_is_upgraded(cluster, old, new):
     def issue(role):
         return cluster.command(new, "ticket", "--role", role).strip()
@@ -224,6 +237,7 @@ def main():
         workers_then_the_pinned_scheduler,
         three_voters_then_the_workers,
         entities_change_while_their_voters_and_hosts_are_replaced,
+        a_program_with_rust_tasks_computes_under_either_leader,
         tickets_are_bound_once_every_node_is_upgraded,
         a_task_that_the_worker_lacks_fails_with_its_name,
         a_scheduler_is_downgraded_on_its_data_directory,
