@@ -124,8 +124,10 @@ impl Mesh {
             return Ticket::issue(secret, role, valid_for, addrs);
         }
         let lineage = self.shared().keyring().lineage();
-        let has_candidate = self.members().iter().any(|member| Access::needed_for(member.info.role) == Access::Full);
-        if lineage.is_none() && has_candidate {
+        // A mesh that has just started lists no member, not even this node.
+        let members = self.members();
+        let has_candidate = members.iter().any(|member| Access::needed_for(member.info.role) == Access::Full);
+        if lineage.is_none() && (has_candidate || members.is_empty()) {
             return Err(TicketError::NoClusterYet);
         }
         Ticket::issue_for(lineage, secret, role, valid_for, addrs)
