@@ -381,8 +381,8 @@ impl UntypedCall {
         // The worker appends the members of input sets to the arguments.
         if self.set_members == 0 {
             super::origin::append_origin(&mut payload);
+            append_callees(&mut payload, &self.callees);
         }
-        append_callees(&mut payload, &self.callees);
         let (inputs, has_priority) = (self.args.inputs, self.priority.is_some());
         Ok(CallParts { def: self.def, payload, inputs, options: self.options, has_priority, label: self.label })
     }

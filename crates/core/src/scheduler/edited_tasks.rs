@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{JobId, TaskId, Time};
 use crate::protocol::Outputs;
+use crate::spec::TaskSpec;
 
 use super::Scheduler;
 use super::builds::{Build, BuildNeeds};
@@ -42,15 +43,20 @@ impl RefusalTimers {
 pub(super) struct DeployHistory {
     /// The distinct builds of the workers that have left, or begun to retire, since the job was opened.
     departed: Vec<Arc<Build>>,
-    /// True if the job has tasks from the ledger. The workers of earlier terms are not known.
-    pub(super) is_restored: bool,
+    /// The highest index of the job's tasks from the ledger. The workers of earlier terms are not known.
+    last_restored: Option<u32>,
 }
 
 impl DeployHistory {
-    /// True if a worker that is gone may have met these needs.
-    fn has_lost_worker_for(&self, needs: &BuildNeeds) -> bool {
+    /// Notes that these tasks of the job were stored in an earlier term.
+    pub(super) fn note_restored(&mut self, tasks: &[TaskSpec]) {
+        self.last_restored = self.last_restored.max(tasks.iter().map(|spec| spec.task.index).max());
+    }
+
+    /// True if a worker that is gone may have met the needs of the task with this index.
+    fn has_lost_worker_for(&self, index: u32, needs: &BuildNeeds) -> bool {
         let met_needs = |build: &Arc<Build>| needs.are_met_by(build) && needs.client.edited_in(build).is_none();
-        self.is_restored || self.departed.iter().any(met_needs)
+        self.last_restored.is_some_and(|last| index <= last) || self.departed.iter().any(met_needs)
     }
 }
 
@@ -146,7 +152,7 @@ impl ClusterState {
         for index in ancestors(job, &stored_outputs).unwrap_or_default() {
             let Some(record) = job.get(index).filter(|record| classes.contains_key(&record.class)) else { continue };
             let mut needs = self.needs_of(record);
-            if !needs.client.bodies.is_empty() && job.history.has_lost_worker_for(&needs) {
+            if !needs.client.bodies.is_empty() && job.history.has_lost_worker_for(index, &needs) {
                 needs.client.bodies.clear();
                 released.push((TaskId::new(id, index), needs));
             }

@@ -147,11 +147,13 @@ impl ClusterState {
                     return Base(ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total });
                 }
             }
-            if worker.is_retiring && !class.needs.client.is_empty() {
-                return Base(ObstacleKind::Retiring);
-            }
-            if class.permits(&worker.info) && class.excludes_build_of(worker) {
-                return Base(ObstacleKind::other_build(worker.load_level() == LoadLevel::Idle));
+            if !class.needs.client.is_empty() && class.permits(&worker.info) {
+                if worker.is_retiring {
+                    return Base(ObstacleKind::Retiring);
+                }
+                if class.excludes_build_of(worker) {
+                    return Base(ObstacleKind::other_build(worker.load_level() == LoadLevel::Idle));
+                }
             }
             if !class.is_eligible(slot) && !is_avoided {
                 return Base(ObstacleKind::Restricted);

@@ -89,7 +89,7 @@ impl Scheduler {
             self.cluster.jobs.open_as(persisted_entry.job, Job::new(NO_CLIENT, persisted_entry.label.clone()));
         }
         if let Some(job) = self.cluster.jobs.job_mut(persisted_entry.job) {
-            job.history.is_restored = true;
+            job.history.note_restored(&persisted_entry.tasks);
         }
         if self.cluster.rules.waits_for_missing_functions {
             persisted_entry.tasks.iter().for_each(|spec| self.cluster.kinds.learn(spec.kind, None));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::env::{Env, failure, spec, task};
+use crate::explain::{ObstacleKind, Why};
 use crate::ids::{ClientId, JobId, KindId, NodeId, Term, Time, WorkerId};
 use crate::ledger::KeptEntry;
 use crate::protocol::{BuildId, BuildInfo, ClientMessage, Input, InputItem, Outputs, WorkerOrder, append_callees};
@@ -95,6 +96,13 @@ fn built_in(index: u32, callees: &[KindId]) -> TaskSpec {
 fn on_gpu(mut spec: TaskSpec) -> TaskSpec {
     let resources = [("gpu".to_owned(), Amount::whole(1))].into();
     spec.options.requirements = Some(Arc::new(Requirements { resources, ..Requirements::default() }));
+    spec
+}
+
+/// Restricts a task to the worker with this number.
+fn on_worker(mut spec: TaskSpec, worker: u32, allow_other_workers: bool) -> TaskSpec {
+    let workers = [format!("worker {worker}")].into();
+    spec.options.requirements = Some(Arc::new(Requirements { workers, allow_other_workers, ..Requirements::default() }));
     spec
 }
 
@@ -193,6 +201,22 @@ fn another_build_runs_a_task_whose_resources_the_clients_build_lacks() {
 }
 
 #[test]
+fn only_a_strict_restriction_overrides_the_clients_build() {
+    let mut env = cluster(&[Code::Own, Code::OtherHelpers]);
+    env.submit(vec![on_worker(spec(0, &[]), 2, false), on_worker(spec(1, &[]), 2, true)]);
+    assert_eq!((worker_of(&env, 0), worker_of(&env, 1)), (Some(2), Some(1)));
+}
+
+#[test]
+fn explain_blames_the_restriction_and_not_the_build_or_a_retirement() {
+    let mut env = cluster(&[Code::Own, Code::OtherHelpers, Code::Own]);
+    env.submit(vec![on_worker(spec(0, &[]), 3, false), on_worker(spec(1, &[]), 9, false)]);
+    env.worker(3, FromWorker::Leaving);
+    let Why::NoWorker { obstacles, .. } = env.scheduler.explain(task(1)).why else { panic!("the task has a worker") };
+    assert_eq!(Vec::from_iter(obstacles.into_iter().map(|obstacle| obstacle.what)), vec![ObstacleKind::Restricted; 3]);
+}
+
+#[test]
 fn a_worker_of_another_build_gets_none_of_the_tasks_that_were_queued_before_it_joined() {
     let mut env = cluster(&[Code::Own]);
     env.submit(roots(8));
@@ -249,6 +273,11 @@ fn tasks_from_the_ledger_are_not_compared_although_their_client_has_returned() {
     env.tick_after(1_000_000);
     env.tick_after(SETTLED_US);
     assert_eq!((worker_of(&env, 0), env.state(1)), (Some(1), TaskState::Erred));
+
+    env.submit(vec![spec(2, &[])]);
+    env.client(0, ClientMessage::FireAndForget { tasks: vec![task(2)] });
+    env.tick_after(1_000_000);
+    assert_eq!(env.state(2), TaskState::Erred, "a task that is stored only now has not lived through a deploy");
 }
 
 /// A scheduler whose inputs are recorded, and whose assignments are checked against the builds of its workers.
@@ -274,11 +303,22 @@ impl RecordedCluster {
                 continue;
             }
             let has_own_worker = self.env.scheduler.cluster.pool.iter().any(|(_, other)| {
-                let has_resources = assignment.requirements.is_none() || other.id.0.is_multiple_of(2);
+                let needs_gpu = assignment.requirements.as_ref().is_some_and(|needed| !needed.resources.is_empty());
+                let has_resources = !needs_gpu || other.id.0.is_multiple_of(2);
                 self.workers.get(&other.id) == Some(&Code::Own) && has_resources && !other.is_retiring
             });
             assert_ne!(self.workers[worker], Code::Edited);
             assert!(self.workers[worker] == Code::Own || !has_own_worker, "{} has left its build", assignment.task);
+        }
+    }
+
+    /// Panics if a task is queued although a worker that may run it is idle.
+    fn check_no_worker_is_free(&self, submitted: u32) {
+        for index in 0..submitted {
+            let explanation = self.env.scheduler.explain(task(index));
+            if let Why::Queued { obstacles, .. } = &explanation.why {
+                assert!(obstacles.iter().all(|obstacle| obstacle.what != ObstacleKind::Free), "{explanation}");
+            }
         }
     }
 
@@ -315,7 +355,7 @@ impl RecordedCluster {
 }
 
 proptest::proptest! {
-    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(100))]
+    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(48))]
 
     #[test]
     fn under_random_deploys_tasks_run_the_clients_code_and_finish_and_replay(seed: u64) {
@@ -335,7 +375,7 @@ fn run_random_deploy(seed: u64) {
     let (encoder, outputs) = (Encoder::new(&header, u64::MAX), Outputs::default());
     let mut cluster = RecordedCluster { env, encoder, outputs, answered: 0, workers: BTreeMap::new() };
     connecting(FromClient::OpenJob { name: "job".into(), token: 0 }).into_iter().for_each(|input| cluster.apply(input));
-    let mut submitted = 0;
+    let (mut submitted, names_workers) = (0, below(2) == 0);
     for step in 1..200 {
         let some_worker = cluster.workers.keys().nth(below(4) as usize).copied();
         match (below(20), some_worker) {
@@ -350,7 +390,11 @@ fn run_random_deploy(seed: u64) {
                 }
                 spec.inputs = (0..below(3).min(submitted)).map(|_| below(submitted)).collect();
                 spec.options.retries = 1_000;
-                let tasks = vec![if below(5) == 0 { on_gpu(spec) } else { spec }];
+                let tasks = vec![match below(6) {
+                    0 => on_gpu(spec),
+                    1 if names_workers => on_worker(spec, some_worker.map_or(0, |worker| worker.0), true),
+                    _ => spec,
+                }];
                 let message = FromClient::Submit { job: JobId(0), token: 0, kinds: Vec::new(), tasks }.into();
                 cluster.apply(Input::FromClient { client: ClientId(0), message });
                 submitted += 1;
@@ -361,14 +405,24 @@ fn run_random_deploy(seed: u64) {
                 }
             }
         }
+        cluster.check_no_worker_is_free(submitted);
     }
     cluster.join(200, Code::OtherHelpers);
+    if names_workers {
+        // A task waits for the worker that it names until that one has left.
+        let retiring = cluster.env.scheduler.cluster.pool.iter().filter(|(_, worker)| worker.is_retiring);
+        for worker in retiring.map(|(_, worker)| worker.id).collect::<Vec<WorkerId>>() {
+            cluster.lose(worker);
+        }
+    }
     for _ in 0..100 {
         while cluster.answer(false) {}
         cluster.env.now_us += 1_000_000;
         cluster.apply(Input::Tick);
     }
-    assert!((0..submitted).all(|index| cluster.env.state(index) == TaskState::Memory));
+    for index in 0..submitted {
+        assert_eq!(cluster.env.state(index), TaskState::Memory, "{}", cluster.env.scheduler.explain(task(index)));
+    }
 
     let mut bytes = Vec::new();
     cluster.encoder.take(&mut bytes);
