@@ -66,3 +66,18 @@ impl Handler<Read> for Journal {
         MessageResult(self.0.clone())
     }
 }
+
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "()")]
+#[remote(Journal)]
+pub(crate) struct Panic;
+
+impl Handler<Panic> for Journal {
+    type Result = ();
+
+    /// The state is damaged first, so a snapshot of it would lose all changes.
+    fn handle(&mut self, _: Panic, _: &mut Context<Journal>) {
+        self.0.clear();
+        panic!("the test has asked for a panic");
+    }
+}

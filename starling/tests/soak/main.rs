@@ -1,10 +1,11 @@
-//! A soak of spawned actors on real processes, under kills, pauses, partitions and deploys.
+//! A soak of spawned actors on real processes, under kills, pauses, partitions, panics and deploys.
 //!
 //! Three nodes write numbered changes to three actors, and report the outcome of each. At the end, every acknowledged
 //! change must be in its actor's state exactly once. The nodes are further processes of this program, so it has only one
 //! test that starts any.
 //!
-//! `SOAK_SEED` chooses the faults, their victims and their lengths. `SOAK_SECONDS` is the time after which no fault begins.
+//! `SOAK_SEED` chooses the faults, their victims and their lengths. `SOAK_SECONDS` is the time after which no fault begins,
+//! once each kind has occurred.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
@@ -33,9 +34,22 @@ enum Fault {
     Pause,
     Partition,
     Deploy,
+    /// A handler panics while other changes wait for their snapshot.
+    Panic,
+    /// Another node is killed as a partition ends, so the majority needs the node that has missed changes.
+    KillAfterPartition,
+    KillAll,
 }
 
-const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Partition, Fault::Deploy];
+const FAULTS: [Fault; 7] = [
+    Fault::Kill,
+    Fault::Pause,
+    Fault::Partition,
+    Fault::Deploy,
+    Fault::Panic,
+    Fault::KillAfterPartition,
+    Fault::KillAll,
+];
 
 fn setting(variable: &str, default: u64) -> u64 {
     let Ok(text) = std::env::var(variable) else { return default };
@@ -102,6 +116,23 @@ fn inject(cluster: &mut Cluster, fault: Fault, victim: usize, duration: Duration
             cluster.order(victim, Order::Isolate);
             sleep(duration);
             cluster.order(victim, Order::Heal);
+        }
+        Fault::Panic => cluster.order(victim, Order::PanicJournals),
+        Fault::KillAfterPartition => {
+            let other = (victim + 1) % NODES;
+            cluster.order(victim, Order::Isolate);
+            sleep(duration);
+            cluster.kill(other);
+            cluster.order(victim, Order::Heal);
+            sleep(duration / 2);
+            cluster.restart(other);
+        }
+        Fault::KillAll => {
+            (0..NODES).for_each(|node| cluster.kill(node));
+            // The victim returns last, so the others must do without its snapshots.
+            (0..NODES).filter(|node| *node != victim).for_each(|node| cluster.restart(node));
+            sleep(duration);
+            cluster.restart(victim);
         }
         // A rolling upgrade restarts each node at once.
         Fault::Deploy => {

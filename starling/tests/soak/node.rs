@@ -11,7 +11,7 @@ use starling_runtime::mesh::NetworkSwitch;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use crate::journal::{Apply, Journal, Read, name_of};
+use crate::journal::{Apply, Journal, Panic, Read, name_of};
 use crate::protocol::{ChangeId, JOURNALS, Order, Outcome, Report, SETUP_VARIABLE, Setup, Status};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(25);
@@ -39,6 +39,7 @@ async fn run(setup: Setup) {
             match order {
                 Order::Isolate => switch.isolate(),
                 Order::Heal => switch.heal(),
+                Order::PanicJournals => panic_journals(&node).await,
                 Order::ReadJournals => report_journals(&node).await,
                 Order::ShutDown => break,
             }
@@ -129,6 +130,13 @@ async fn write(node: &Node, journal: usize, writer: u32, is_stopped: watch::Rece
         report(&Report::Outcome { journal, change, outcome });
     };
     changes.map(send).buffer_unordered(CALLS_IN_FLIGHT).count().await;
+}
+
+async fn panic_journals(node: &Node) {
+    for journal in 0..JOURNALS {
+        let address = Box::pin(find_journal(node, journal)).await;
+        address.send(Panic).await.unwrap_err();
+    }
 }
 
 async fn report_journals(node: &Node) {

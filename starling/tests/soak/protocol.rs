@@ -39,6 +39,8 @@ pub(crate) enum Order {
     Isolate,
     Heal,
     ShutDown,
+    /// Makes a handler of each journal panic.
+    PanicJournals,
     /// Asks for [`Report::Journal`] of each journal.
     ReadJournals,
 }
