@@ -463,7 +463,10 @@ async fn a_trace_follows_a_message_through_recipients_on_several_nodes() {
     with_timeout(worker.flush()).await.unwrap();
     let (sends, hops) = (lines_with(":send{"), lines_with("of the test"));
     assert_eq!((sends.len(), hops.len()), (4, 4), "{sends:#?} {hops:#?}");
-    assert!(sends[0].contains("request:send{") && hops[1].contains(r#"handle{actor="relay""#), "{sends:#?} {hops:#?}");
+    assert!(
+        sends[0].contains("request:send{") && hops[1].contains(r#"handle{otel.kind="consumer" actor="relay""#),
+        "{sends:#?} {hops:#?}"
+    );
     let (trace_id, mut parent_id) = (field(&sends[0], "trace_id="), "0".repeat(16));
     for (send, hop) in sends.iter().zip(&hops) {
         for span in [send.split_once(":send{").unwrap().1, hop] {
