@@ -21,6 +21,7 @@ fn messages_keep_their_layouts() {
         layout_of::<route::SerializedAddr>(),
         layout_of::<layout::Layout>(),
         layout_of::<layout::Extension>(),
+        layout_of::<crate::ActorSeries>(),
     ];
     assert_layouts("remote", PROTOCOL_VERSION, layouts);
 }
