@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use starling::inspect::NodeId;
 use starling::testing::TestCluster;
 use starling::{
-    ActorEnv, ActorState, BoxError, EndReason, Node, NodeRole, Placement, RemoteActor, RemoteAddr, RemoteError,
-    RemoteMessage, Threads,
+    ActorEnv, ActorState, BoxError, EndReason, Node, NodeRole, Placement, RegisterError, RemoteActor, RemoteAddr,
+    RemoteError, RemoteMessage, Threads,
 };
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -245,6 +245,33 @@ async fn actors_need_no_lease_after_the_only_scheduler_has_left() {
     cluster.kill(0).await;
     sleep(OUTAGE).await;
     assert!(counter.send(Add(0)).deadline(Duration::from_millis(300)).await.is_err());
+}
+
+/// Checks that a new leader grants a free name, and not the name "hits" of another node.
+async fn check_claims(node: &Node) {
+    let claim = |name| node.register(name, node.start_actor(|_| Counter(0)).unwrap());
+    claim("free").await.unwrap();
+    let taken = claim("hits").await;
+    assert!(matches!(taken, Err(RegisterError::NameTaken { .. })), "{taken:?}");
+}
+
+#[tokio::test]
+async fn names_outlast_a_restart_of_the_only_voter() {
+    let (mut cluster, counter) = scheduler_and_service().await;
+    cluster.shutdown(0).await;
+    cluster.restart(0).await.unwrap();
+    check_claims(cluster.node(0)).await;
+    assert_eq!(counter.send(Add(1)).await, Ok(71));
+}
+
+#[tokio::test]
+async fn names_outlast_a_handover_of_the_leadership() {
+    let (mut cluster, [leader, host, other]) = three_voters().await;
+    let node = cluster.node(host);
+    let counter = node.register("hits", node.start_actor(|_| Counter(70)).unwrap()).await.unwrap();
+    cluster.shutdown(leader).await;
+    check_claims(cluster.node(other)).await;
+    assert_eq!(counter.send(Add(1)).await, Ok(71));
 }
 
 #[tokio::test]

@@ -99,7 +99,10 @@ impl HostedStatus {
     /// A spawned actor that has lost its name is stopped by its node, which also reports that.
     fn must_end(&self) -> bool {
         self.is_cut.load(Ordering::Acquire)
-            && self.lease.as_ref().is_some_and(|lease| if lease.is_lost() { !self.is_spawned } else { !lease.is_valid() })
+            && self
+                .lease
+                .as_ref()
+                .is_some_and(|lease| if lease.is_lost() { !self.is_spawned } else { !lease.is_valid() })
     }
 
     /// Waits for a condition that depends on the lease, or on whether the actor is cut.
