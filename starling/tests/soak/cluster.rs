@@ -45,6 +45,7 @@ struct Observed {
     histories: [History; JOURNALS],
     states: BTreeMap<usize, Vec<Run>>,
     progress: [Progress; NODES],
+    failure_count: usize,
 }
 
 /// What a node has reported since the test began to wait for its recovery.
@@ -135,6 +136,11 @@ impl Cluster {
         });
     }
 
+    /// The number of calls that have failed since the last call of this function.
+    pub(crate) fn take_failure_count(&self) -> usize {
+        std::mem::take(&mut self.observed.lock().unwrap().failure_count)
+    }
+
     /// Reads the journals, and checks them against all outcomes until now.
     pub(crate) fn check_journals(&mut self) {
         let histories = self.observed.lock().unwrap().histories.clone();
@@ -193,6 +199,7 @@ fn read_reports(node: usize, output: ChildStdout, observed: &Mutex<Observed>) {
             Report::Status(status) => observed.progress[node].status = Some(status),
             Report::Outcome { journal, change, outcome } => {
                 observed.progress[node].acknowledgements[journal] += usize::from(outcome == Outcome::Acknowledged);
+                observed.failure_count += usize::from(outcome != Outcome::Acknowledged);
                 observed.histories[journal].record(change, outcome);
             }
             Report::Journal { journal, runs } => drop(observed.states.insert(journal, runs)),

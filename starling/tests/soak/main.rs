@@ -79,6 +79,7 @@ fn every_acknowledged_change_is_present_exactly_once() {
         eprintln!("{:.1?}: {fault:?} of node {victim}, for {duration:.1?}", began_at.elapsed());
         inject(&mut cluster, fault, victim, duration);
         cluster.wait_until_recovered();
+        eprintln!("    {} calls have failed", cluster.take_failure_count());
     }
     cluster.check_journals();
 }
