@@ -1,7 +1,11 @@
 //! Nodes of a test cluster are killed, shut down, restarted and configured.
 
+use std::time::Duration;
+
 use starling::testing::{TestCluster, TestClusterError};
 use starling::{ClusterSecret, DataDir, NodeRole, Placement};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use crate::program::{Add, Counter, double, eventually, read};
 
@@ -26,6 +30,42 @@ async fn a_killed_leader_is_replaced_and_restarts_as_itself() {
     assert_eq!(cluster.node(old).id(), id);
     let client = cluster.node(old).cluster().await.unwrap();
     assert_eq!(client.submit(double::task(4)).result().await.unwrap(), 8);
+}
+
+#[tokio::test]
+async fn no_tell_is_lost_while_one_leader_after_another_shuts_down() {
+    let started = TestCluster::start_with(5, |index, mut setup| {
+        setup.config.role = if index < 3 { NodeRole::Scheduler } else { NodeRole::Service };
+        setup
+    });
+    let mut cluster = started.await.unwrap();
+    let (host, sender) = (cluster.node(3), cluster.node(4));
+    let counter = sender.spawn::<Counter>("hits", 0).placement(Placement::Near(host.id())).await.unwrap();
+    let (deployed_tx, mut deployed) = oneshot::channel();
+
+    let deploy = async {
+        for _ in 0..2 {
+            let leader = cluster.wait_for_leader().await.unwrap();
+            cluster.shutdown(leader).await;
+            cluster.wait_for_leader().await.unwrap();
+            cluster.restart(leader).await.unwrap();
+            cluster.wait_until_ready().await.unwrap();
+        }
+        deployed_tx.send(()).unwrap();
+    };
+    let tell = async {
+        let mut told = 0;
+        while deployed.try_recv().is_err() {
+            counter.tell(Add(1)).await.unwrap();
+            told += 1;
+            sleep(Duration::from_millis(5)).await;
+        }
+        told
+    };
+    let ((), told) = tokio::join!(deploy, tell);
+
+    counter.flush().await.unwrap();
+    assert_eq!(read(cluster.node(4), "hits").await, Some(told));
 }
 
 #[tokio::test]
