@@ -26,6 +26,8 @@ const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The multiple of that interval for nodes that do not vote any more, and the largest number of those.
 const FORMER_MEMBER_INTERVALS: u32 = 8;
 const FORMER_MEMBERS_MAX: usize = 8;
+/// The time for which a node stays up after it has found the secret too weak, so that the other founders meet all too.
+const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// The longest time that a restored node waits for an address to answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -75,12 +77,18 @@ pub(super) async fn bootstrap_together(
         let founders: BTreeSet<NodeId> = found.values().copied().collect();
         // One address may stand for all nodes, so a node that finds only itself there knows nothing about the others.
         let is_valid = founders.len() == addrs.len() && founders.len() > 1 && founders.contains(&mesh.node());
-        let must_act = if is_valid { founders.first() == Some(&mesh.node()) } else { !has_warned };
+        let weakness = node_secret::check_for_bootstrap(mesh.secret().as_ref()).err();
+        let must_act =
+            if is_valid { weakness.is_some() || founders.first() == Some(&mesh.node()) } else { !has_warned };
         if missing.is_empty() && must_act && are_all_new(&mesh, founders).await {
             if is_valid {
-                if let Err(weakness) = node_secret::check_for_bootstrap(mesh.secret().as_ref()) {
-                    tracing::error!(%weakness, "no cluster was founded");
-                    stop.send_replace(Some(Stopped::WeakSecret(weakness)));
+                if let Some(weakness) = weakness {
+                    sleep(REFUSAL_DELAY).await;
+                    // A node of an earlier release may have founded the cluster, which this one then joins.
+                    if quorum.is_new() {
+                        tracing::error!(%weakness, "no cluster was founded");
+                        stop.send_replace(Some(Stopped::WeakSecret(weakness)));
+                    }
                     return;
                 }
                 return quorum

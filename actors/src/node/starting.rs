@@ -562,6 +562,8 @@ impl Startup {
                 weakness = node_secret::wait_for_refusal(stop.subscribe()) => weakness,
             },
         };
+        // These tasks would log the quorum's stop as a problem.
+        self.tasks.iter().for_each(JoinHandle::abort);
         if let Some(member) = &self.quorum_member {
             member.quorum.clone().shutdown().await;
         }

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use starling::mesh::{MeshError, Multiaddr, parse_addr};
 use starling::{
@@ -69,6 +70,20 @@ fn loopback_uses_the_users_file() {
     in_own_home("loopback_uses_the_users_file", &[], async |home| {
         let secret = assert_default_cluster_is_closed().await;
         assert_eq!(ClusterSecret::read(&secret_file(home)).unwrap(), secret);
+    });
+}
+
+#[test]
+fn a_node_may_join_before_the_first_one_has_created_the_file() {
+    in_own_home("a_node_may_join_before_the_first_one_has_created_the_file", &[], async |home| {
+        let addrs = vec![parse_addr(&format!("127.0.0.1:{}", starling_testing::reserve_port())).unwrap()];
+        let options = MeshOptions::default().death_timeout(Duration::from_secs(60));
+        let worker = Node::start_with(on_loopback(NodeRole::Worker, &addrs), options);
+        let scheduler = Node::start(NodeConfig { listen: addrs.clone(), ..on_loopback(NodeRole::Scheduler, &[]) });
+        let (worker, scheduler) = tokio::join!(biased; worker, scheduler);
+        for node in [worker.unwrap(), scheduler.unwrap()] {
+            assert_eq!(node.mesh().secret(), Some(ClusterSecret::read(&secret_file(home)).unwrap()));
+        }
     });
 }
 

@@ -53,8 +53,7 @@ async fn nodes_that_bootstrap_together_refuse_a_weak_secret() {
             Err(error) => assert!(matches!(error, NodeError::WeakSecret(_)), "{error}"),
         }
     };
-    // Only the node that would bootstrap the cluster stops.
-    with_timeout(futures::future::select(Box::pin(run(&addrs[0])), Box::pin(run(&addrs[1])))).await;
+    with_timeout(futures::future::join(Box::pin(run(&addrs[0])), Box::pin(run(&addrs[1])))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
