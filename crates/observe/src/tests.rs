@@ -463,8 +463,9 @@ async fn on_localhost_only_the_token_is_admitted_and_a_wrong_one_waits() {
     for path in ["/api/v1/overview", "/api/v1/stream", "/api/v1/logs", "/api/v1/entities", "/api/v1/profile"] {
         assert_eq!(get(&dashboard, path).await.0, 401, "{path}");
     }
-    for path in ["/", "/health", "/ready", "/safe-to-stop"] {
-        assert_eq!(get(&dashboard, path).await.0, 200, "{path}");
+    // The fake cluster cannot spare this node.
+    for (path, status) in [("/", 200), ("/health", 200), ("/ready", 200), ("/safe-to-stop", 503)] {
+        assert_eq!(get(&dashboard, path).await.0, status, "{path}");
     }
     let requested_at = Instant::now();
     assert_eq!(status_with(bearer(&ClusterSecret::generate())).await, "401");
