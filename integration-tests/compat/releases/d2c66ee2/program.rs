@@ -154,7 +154,7 @@ async fn eventually<T>(attempt: impl AsyncFn() -> Result<T>) -> T {
 }
 
 async fn ensure_till_has_failed(node: &Node) -> Result<()> {
-    match node.lookup::<Till>("till").await?.send(Command::Total).await {
+    match async { node.lookup::<Till>("till").await?.send(Command::Total).await }.await {
         Err(error @ RemoteError::GivenUp { .. }) if error.to_string().contains("panicked") => Ok(()),
         Err(error) => bail!("the till has another error: {error}"),
         Ok(_) => bail!("the till has not failed"),
