@@ -216,7 +216,8 @@ impl Comparison<'_> {
                     run.read.pop();
                     let (is_last, owner) = (run.is_last && run.read.is_empty(), read.name.unwrap_or(run.owner));
                     if !self.have_same_encoding(written, read, is_last, owner)? {
-                        let (written, read) = (written.kind.describe(written.subkind), read.kind.describe(read.subkind));
+                        let (written, read) =
+                            (written.kind.describe(written.subkind), read.kind.describe(read.subkind));
                         return fields_differ(run.owner).map_err(|text| format!("{text}: {written} is read as {read}"));
                     }
                 }

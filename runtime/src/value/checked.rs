@@ -42,7 +42,8 @@ impl Encoded {
     #[doc(hidden)]
     #[must_use]
     pub fn with_full_layout<T: Data>(self, nbytes_max: usize) -> Encoded {
-        let (Form::ByPosition { layout: None, .. }, Some(layout)) = (Form::of(&self.head), full_layout_of::<T>()) else {
+        let (Form::ByPosition { layout: None, .. }, Some(layout)) = (Form::of(&self.head), full_layout_of::<T>())
+        else {
             return self;
         };
         let trailer = layout_trailer(layout, self.head.len());
@@ -56,7 +57,11 @@ impl Encoded {
 /// A head by position with its buffers. `None` if it would be misread.
 type Written = Option<(Vec<u8>, Vec<Bytes>)>;
 
-fn finish(written: postcard::Result<Written>, value: &dyn AnyValue, reader: ReaderType) -> Result<Encoded, EncodeError> {
+fn finish(
+    written: postcard::Result<Written>,
+    value: &dyn AnyValue,
+    reader: ReaderType,
+) -> Result<Encoded, EncodeError> {
     match written?.filter(|(head, _)| Form::of(head).naming().is_none()) {
         Some((mut head, buffers)) => {
             append_layout(&mut head, reader.schema().layout());

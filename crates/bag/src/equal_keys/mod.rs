@@ -71,7 +71,11 @@ impl BagRun<'_> {
             let part = KeyPart { equality: equality.clone(), index, parts };
             let submit_merge = |run: &mut Self, inputs| run.submit(merge_call(&part, spec, inputs));
             // Even a single output may have equal keys.
-            merged.extend(if inputs.len() == 1 { Some(submit_merge(self, inputs)) } else { self.tree(inputs, submit_merge) });
+            merged.extend(if inputs.len() == 1 {
+                Some(submit_merge(self, inputs))
+            } else {
+                self.tree(inputs, submit_merge)
+            });
         }
         merged
     }

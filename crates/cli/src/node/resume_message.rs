@@ -37,7 +37,10 @@ pub(crate) fn message(directory: &Path, ledger: &LedgerState) -> String {
         format_names("actors", ledger.actors.keys().cloned().chain(python_actors)),
         format_names("events that are set", state.set_events().cloned()),
         format_names("queues", state.filled_queues().cloned()),
-        format_names("variables", state.variables().keys().filter(|name| !name.starts_with(TYPE_RECORD_PREFIX)).cloned()),
+        format_names(
+            "variables",
+            state.variables().keys().filter(|name| !name.starts_with(TYPE_RECORD_PREFIX)).cloned(),
+        ),
         format_names("topics", state.topic_names()),
         state.has_metadata().then(|| "metadata".to_owned()),
     ];

@@ -119,7 +119,8 @@ impl Cluster {
         let (mut unchecked, mut checked) = (futures.into_iter(), Vec::with_capacity(tasks.len()));
         let subject = format!("an output of {name}");
         for TypeRun { outputs, written } in runs.unwrap_or_default() {
-            let error = written.and_then(|written| expected.check_reads(&subject, &written.name, &written.layout).err());
+            let error =
+                written.and_then(|written| expected.check_reads(&subject, &written.name, &written.layout).err());
             checked.extend(unchecked.by_ref().take(outputs).map(|future| match &error {
                 Some(error) => future.mistyped(error.clone()),
                 None => future,

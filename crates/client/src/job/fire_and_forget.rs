@@ -37,7 +37,9 @@ impl JobClient {
         let origin = current_origin().unwrap_or(self.job);
         let mut state = self.lock();
         match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
-            Some(None) => state.fire_and_forget_tasks.insert(task.index, UnawaitedTask { task, origin, is_dropped: false }),
+            Some(None) => {
+                state.fire_and_forget_tasks.insert(task.index, UnawaitedTask { task, origin, is_dropped: false })
+            }
             Some(Some(Err(error))) => {
                 let error = error.clone();
                 return state.report_unawaited_failure(task, origin, &error);

@@ -38,7 +38,8 @@ impl Reader {
     /// Adds the type at the end of a path, and returns its index.
     fn add(&mut self, path: Vec<ProbeStep>) -> Option<u32> {
         let finding = (self.probe)(&path);
-        let (subkind, is_buffered) = (finding.request().and_then(subkind_of), finding.request().is_some_and(is_buffered));
+        let (subkind, is_buffered) =
+            (finding.request().and_then(subkind_of), finding.request().is_some_and(is_buffered));
         let key = (finding.discovery()?, subkind, is_buffered);
         if let Some(index) = self.indices.get(&key) {
             return Some(*index);

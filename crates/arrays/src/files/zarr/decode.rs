@@ -26,9 +26,7 @@ impl Decoding {
     pub(super) fn new(stored: DType, encoding: &Map<String, Value>) -> Result<Decoding, String> {
         let attribute = |name: &str| encoding.get(name).filter(|value| !value.is_null() && stored != DType::Bool);
         let not_a_number = |name: &str, value: &Value| {
-            format!(
-                "the attribute {name} is {value}, which is not a number: correct it, or use mask_and_scale(false)"
-            )
+            format!("the attribute {name} is {value}, which is not a number: correct it, or use mask_and_scale(false)")
         };
         let number = |name: &str| {
             let Some(value) = attribute(name) else { return Ok(None) };
