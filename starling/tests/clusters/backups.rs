@@ -1,10 +1,12 @@
 //! Backups of clusters without entities: the snapshots of actors, and the tickets that a restored cluster admits.
 
+use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message};
 use starling::backup::{self, BackupError};
@@ -14,7 +16,7 @@ use starling::{
     RemoteMessage, Snapshot, Ticket, TicketRole,
 };
 
-use crate::common::{eventually, with_timeout};
+use crate::common::{eventually, node, with_timeout};
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -132,6 +134,35 @@ async fn a_backup_has_the_answered_changes_of_actors_even_if_a_voter_is_down() {
     let restored = user.start(NodeRole::Auto, "restored", None).await;
     assert_eq!([total_of(&restored, "north").await, total_of(&restored, "south").await], [20, 30]);
     assert!(with_timeout(restored.lookup::<Tally>("stopped")).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_actor_of_an_in_memory_cluster_is_backed_up() {
+    let user = User::new();
+    let original = node(NodeRole::Auto, "in-memory", &[]).await;
+    let tally = with_timeout(original.spawn::<Tally>("busy", ())).await.unwrap();
+    let answered = Cell::new(0);
+    let add = async || loop {
+        let total = tally.send(Add(1)).await.unwrap();
+        answered.set(total.max(answered.get()));
+    };
+    let back_up = async {
+        let mut answered_before = 0;
+        for _ in 0..20 {
+            answered_before = answered.get();
+            with_timeout(original.backup(user.path("backup"))).await.unwrap();
+        }
+        answered_before
+    };
+    let answered_before = tokio::select! {
+        answered_before = back_up => answered_before,
+        _ = join_all((0..16).map(|_| add())) => unreachable!("the callers never stop"),
+    };
+    original.shutdown().await;
+
+    backup::restore(user.path("backup"), user.path("restored")).unwrap();
+    let restored = user.start(NodeRole::Auto, "restored", None).await;
+    assert!(answered_before > 0 && total_of(&restored, "busy").await >= answered_before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

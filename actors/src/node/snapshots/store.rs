@@ -96,10 +96,17 @@ impl SnapshotStore {
 
     /// The latest snapshot of an actor, and its file if that differs or the other is evicted.
     pub(super) async fn load(&self, name: &str, spec: u64) -> Vec<Replica> {
-        let cached = self.actors.cached_snapshot(name, spec);
+        let (actors, name) = (self.actors.clone(), name.to_owned());
         let replicas = self.with_actor(spec, move |stored, folder| {
             let (mut replicas, is_accepted) = (Vec::new(), stored.is_accepted);
-            if let Some((record, has_state)) = stored.received.clone() {
+            if let Some((mut record, has_state)) = stored.received.clone() {
+                // The cache gets each version first, and then no longer has the one that was received last.
+                let cached = actors.cached_snapshot(&name, spec);
+                if let Some(later) =
+                    cached.as_ref().filter(|cached| folder.is_none() && cached.version > record.version)
+                {
+                    (record.version, record.is_final) = (later.version, false);
+                }
                 let version = record.version;
                 let record = match cached.filter(|cached| cached.version == version) {
                     None if has_state => Err(format!(

@@ -57,6 +57,10 @@ struct GateState {
     awaited: u64,
     /// The number of the last outcome that a snapshot covers.
     covered: u64,
+    /// As `covered`, without a snapshot that is being taken or has failed.
+    encoded: u64,
+    /// True if the gate was closed while no snapshot covered any held outcome.
+    is_undone: bool,
     /// The batches of tells that flushes wait for. Their asynchronous handlers may still run.
     flushes: Vec<Weak<dyn FlowControl>>,
     is_draining: bool,
@@ -131,6 +135,7 @@ impl SnapshotGate {
         let ended_at = Instant::now();
         let mut state = self.state.lock();
         (state.state_bytes, state.rests_until) = (state_bytes, Some(ended_at + (ended_at - began_at)));
+        state.encoded = last;
         if state.mode == Mode::Holding {
             state.take = Some(take);
         }
@@ -176,6 +181,7 @@ impl SnapshotGate {
         let mut state = self.state.lock();
         if state.mode == Mode::Holding {
             state.mode = mode;
+            state.is_undone = state.held.front().is_none_or(|(first, _)| *first > state.encoded);
         }
         // The function refers to the node's actors, which refer to this gate.
         let (take, held) = (state.take.take(), std::mem::take(&mut state.held));
@@ -185,7 +191,7 @@ impl SnapshotGate {
     }
 
     fn fail(&self, answer: HeldAnswer) {
-        if let Some(problem) = self.problem() {
+        if let Some(problem) = self.reason_for_undoing() {
             answer.fail(problem);
         }
     }
@@ -199,6 +205,12 @@ impl SnapshotGate {
 
     pub(crate) fn holds_answers(&self) -> bool {
         self.holds_answers
+    }
+
+    /// The [problem](Self::problem), if the failed outcomes are certain to be undone. They are not if an earlier snapshot
+    /// covers one of them: the successor may start from that snapshot, even though no majority has confirmed it.
+    pub(crate) fn reason_for_undoing(&self) -> Option<&str> {
+        self.problem().filter(|_| self.state.lock().is_undone)
     }
 
     /// Takes the outcome of a handler that has just ended.
@@ -266,5 +278,44 @@ impl SnapshotGate {
     pub(crate) fn take_if_due(&self, actor: &dyn Any, will_wait: bool) -> bool {
         let is_due = self.state.lock().is_snapshot_due(will_wait);
         !is_due || self.take_snapshot(actor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::deadlock::graph::Origin;
+    use crate::mailbox::receipt::Receipt;
+    use crate::mailbox::status::HostedStatus;
+
+    struct Sender;
+
+    impl FlowControl for Sender {
+        fn status(&self) -> &HostedStatus {
+            unreachable!("the gate does not ask for the status")
+        }
+
+        fn origin(&self) -> Origin {
+            unreachable!("the gate does not ask for the origin")
+        }
+
+        fn handled(&self) {}
+
+        fn dropped(&self) {}
+    }
+
+    #[test]
+    fn a_change_that_an_unconfirmed_snapshot_has_is_not_reported_as_undone() {
+        for (confirmed, reason) in [(1, Some("too large")), (0, None)] {
+            let take = |_: &dyn Any, last: u64| if last == 1 { Ok(1) } else { Err("too large".to_owned()) };
+            let gate = SnapshotGate::new(true, Box::new(take));
+            for is_encoded in [true, false] {
+                gate.hold(HeldAnswer::Tell(Receipt::new(Arc::new(Sender))));
+                assert_eq!(gate.take_snapshot(&()), is_encoded);
+            }
+            gate.release_up_to(confirmed);
+            gate.close();
+            assert_eq!(gate.reason_for_undoing(), reason);
+        }
     }
 }

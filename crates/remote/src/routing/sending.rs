@@ -207,7 +207,7 @@ impl Address {
                 drop(hosted);
                 reply_rx.await.map_err(|_| {
                     *message = return_rx.and_then(|mut return_rx| return_rx.try_recv().ok());
-                    match gate.as_ref().and_then(|gate| gate.problem()) {
+                    match gate.as_ref().and_then(|gate| gate.reason_for_undoing()) {
                         Some(problem) if message.is_none() => self.not_stored_error(problem),
                         _ => self.stopped_error(),
                     }
