@@ -3,7 +3,7 @@
 //! On each new link a node reports the names that its actors hold. It then executes the directory's commands, and
 //! renews the [lease](crate::directory_lease) of those names. A client connects lazily, on its first request.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, GRACE_US, HOST_LEFT, Incarnation, NodeInfo, ToNode};
+use starling_core::directory::{
+    ActorSpec, Answer, Ask, FromNode, GRACE_US, HOST_LEFT, Incarnation, NodeInfo, STATE_NOT_STORED, ToNode,
+};
 use starling_core::ids::Term;
 use starling_core::protocol::V16;
 use starling_remote::{Actors, Directory, EndReason};
@@ -58,6 +60,10 @@ pub trait ActorSpawner: Send + Sync {
 
     /// Stops an actor, after a drain if `is_over`. Returns whether it was spawned here.
     fn stop(&self, name: &str, actor: u64, is_over: bool) -> bool;
+
+    /// Cancels all starts but these, which the directory knows. It may give the names of the others away while this node's
+    /// lease is valid, so the next leader must not find them here.
+    fn cancel_unknown_starts(&self, actors: &Actors, known: &BTreeSet<Incarnation>);
 }
 
 /// A link to the directory that reconnects automatically. Clones share it.
@@ -102,6 +108,9 @@ struct Reports {
     /// `Some` while the held names are being reported. It has the ends of actors that the report may still name, which
     /// follow it. The number of actors bounds it.
     ends_during_report: Option<Vec<FromNode>>,
+    /// The latest reports on actors whose state could not be stored, by name, until the actor is started here again. Each
+    /// link repeats them before the names are complete, since the directory takes a missing name for a failure.
+    not_stored: VecDeque<(String, FromNode)>,
 }
 
 impl DirectoryLink {
@@ -164,6 +173,22 @@ impl DirectoryLink {
         }
     }
 
+    /// Reports that this node has ended an actor, since its state cannot be stored.
+    pub fn report_not_stored(&self, name: String, incarnation: Incarnation, problem: &str) {
+        let outcome = Err(format!("{STATE_NOT_STORED}{problem}"));
+        let report = FromNode::Started { name: name.clone(), incarnation, outcome };
+        {
+            let mut reports = self.shared.reports();
+            if reports.not_stored.len() == REPORTS_MAX {
+                reports.not_stored.pop_front();
+            }
+            reports.not_stored.push_back((name.clone(), report.clone()));
+        }
+        self.report(report);
+        // A leader of protocol 15 ignores that report, and restarts the actor after this one.
+        self.report_left(name, incarnation);
+    }
+
     /// Tells the directory to start no more actors on this node.
     pub fn announce_leaving(&self) {
         if !self.shared.is_leaving.swap(true, Ordering::AcqRel) {
@@ -220,11 +245,14 @@ impl DirectoryLink {
         shared.linked_at.send_replace(Some(Instant::now()));
         // If the outbox is closed, another link follows.
         let _ = outbox.send(announcement);
-        self.report_names(OpenLink { outbox: outbox.clone(), protocol }, actors).await;
+        let mut known_starts = Some(self.report_names(OpenLink { outbox: outbox.clone(), protocol }, actors).await);
         let mut messages = MessageReceiver::new(link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
-                messages.into_iter().for_each(|message| self.handle_message(message, is_leased, actors));
+                for message in messages {
+                    self.reconcile_starts(&message, &mut known_starts, actors);
+                    self.handle_message(message, is_leased, actors);
+                }
             }
         };
         tokio::select! {
@@ -242,27 +270,50 @@ impl DirectoryLink {
     }
 
     /// Begins a link with the names that this node holds, and then opens it for requests. A node may hold a million, so
-    /// other tasks run between two batches.
-    async fn report_names(&self, link: OpenLink, actors: &Actors) {
+    /// other tasks run between two batches. Returns the incarnations of the spawned actors among them.
+    async fn report_names(&self, link: OpenLink, actors: &Actors) -> BTreeSet<Incarnation> {
         let (shared, outbox) = (&*self.shared, &link.outbox);
         // If the outbox is closed, another link follows.
         let _ = outbox.send([shared.introduction()]);
         shared.reports().ends_during_report = Some(Vec::new());
-        let mut last_name = String::new();
+        let (mut last_name, mut incarnations) = (String::new(), BTreeSet::new());
         loop {
             {
                 let mut reports = shared.reports();
                 let names = actors.held_names_after(&last_name, NAMES_PER_MESSAGE);
                 last_name = names.last().map(|held| held.name.clone()).unwrap_or_default();
                 let is_last = names.len() < NAMES_PER_MESSAGE;
+                incarnations.extend(names.iter().filter_map(|held| held.spawned).map(|(_, incarnation)| incarnation));
+                if is_last && link.protocol >= V16 {
+                    let _ = outbox.send(reports.not_stored.iter().map(|(_, report)| report.clone()));
+                }
                 if outbox.send([FromNode::Names { names, is_last }]).is_err() || is_last {
                     let ends = reports.ends_during_report.take().unwrap_or_default();
                     let _ = outbox.send(reports.waiting.drain(..).chain(ends));
                     shared.link.send_replace(Some(link.clone()));
-                    return;
+                    return incarnations;
                 }
             }
             yield_now().await;
+        }
+    }
+
+    /// Before it confirms a report, the directory repeats the orders for all unreported actors that it still wants here.
+    /// `known` is `None` after the confirmation.
+    fn reconcile_starts(&self, message: &ToNode, known: &mut Option<BTreeSet<Incarnation>>, actors: &Actors) {
+        match message {
+            ToNode::Start { spec, incarnation } => {
+                self.shared.reports().not_stored.retain(|(name, _)| *name != spec.name);
+                if let Some(known) = known {
+                    known.insert(*incarnation);
+                }
+            }
+            ToNode::Confirmed => {
+                if let Some((known, spawner)) = known.take().zip(self.shared.spawner()) {
+                    spawner.cancel_unknown_starts(actors, &known);
+                }
+            }
+            ToNode::Answer { .. } | ToNode::LeaseGranted(_) | ToNode::Stop { .. } => {}
         }
     }
 

@@ -76,6 +76,8 @@ impl SnapshotClient {
             };
             let may_be_transient = match &error {
                 LoadError::NoLeader(_) => true,
+                // The leader has just had a majority, so that is either back soon, or the leader's term ends.
+                LoadError::Absent(_) if search.lacks_majority() => true,
                 LoadError::Absent(nodes) => nodes.iter().all(|node| self.mesh.member(*node).is_some()),
                 LoadError::Refused(_) | LoadError::Unreadable(_) | LoadError::Lost => false,
             };
@@ -127,6 +129,11 @@ impl Search {
         self.description.is_first_start && self.description.floor.is_none()
     }
 
+    fn lacks_majority(&self) -> bool {
+        let voters = &self.description.voters;
+        2 * voters.iter().filter(|(node, _)| self.answered.contains(node)).count() <= voters.len()
+    }
+
     /// The latest snapshot that can be read.
     fn latest_readable(&self) -> Option<(Version, Option<&Bytes>)> {
         let records = self.replicas.iter().filter_map(|(_, replica)| replica.record.as_ref().ok());
@@ -158,7 +165,7 @@ impl Search {
         let ActorDescription { voters, floor, .. } = &self.description;
         let absent_voters: Vec<NodeId> = voters.iter().map(|(node, _)| *node).filter(is_absent).collect();
         let latest = self.replicas.iter().map(|(_, replica)| replica.version).max().max(readable);
-        if 2 * absent_voters.len() >= voters.len() || readable < latest.max(*floor) {
+        if self.lacks_majority() || readable < latest.max(*floor) {
             require(absent_voters)?;
         }
         if latest < *floor {

@@ -2,10 +2,11 @@
 
 use std::any::{Any, type_name};
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::{Arc, OnceLock};
 
 use actix::fut::{ActorFutureExt, wrap_future};
-use actix::{ActorContext, AsyncContext, Context};
+use actix::{Actor, ActorContext, AsyncContext, Context};
 use futures::future::LocalBoxFuture;
 use starling_core::directory::{ActorSpec, Incarnation};
 use starling_remote::Actors;
@@ -133,12 +134,16 @@ fn start<A: RemoteActor>(
     let mut context = Context::<A>::new();
     let actor = actors.host(&spec.name, context.address(), spec.id, incarnation)?;
     let guard = HostingGuard { actors: &actors, actor, is_created: false };
+    if *stop.borrow() {
+        return Err("its start was cancelled".into());
+    }
     let env = ActorEnv::new(actors.clone(), node_client, &spec.name, actor);
     let created = create(&env)?;
     guard.disarm();
     let driver = create_driver(actor);
     let gate = driver.as_ref().map(|driver| driver.gate().clone());
-    let forced_end = actors.lease_of(actor).wait_for_forced_end();
+    let lease = actors.lease_of(actor);
+    let forced_end = lease.clone().wait_for_forced_end();
     let stopped = async move {
         tokio::select! {
             biased;
@@ -148,12 +153,35 @@ fn start<A: RemoteActor>(
         }
     };
     context.spawn(wrap_future::<_, A>(stopped).map(move |(), actor: &mut A, context: &mut Context<A>| {
-        if let Some(gate) = gate {
-            gate.take_snapshot(&*actor);
-        }
-        context.stop();
+        let Some(gate) = gate else { return context.stop() };
+        let take_snapshot = move |actor: &A| {
+            gate.take_snapshot(actor);
+        };
+        // After a drain no further handler starts, so the wait for the last one ends.
+        stop_after_snapshot(actor, context, take_snapshot, move || lease.is_cut() && lease.is_held());
     }));
     Ok(StartedActor { actor, driver, running: Box::pin(context.into_future(created)) })
+}
+
+/// Takes an actor's last snapshot, and stops it.
+///
+/// actix polls the futures of a context once more after a handler has begun to wait in it. That handler may have made only a
+/// part of its change. It gets the time to finish if `may_wait` says so, and otherwise the previous snapshot stays the last.
+fn stop_after_snapshot<A: Actor<Context = Context<A>>>(
+    actor: &A,
+    context: &mut Context<A>,
+    take_snapshot: impl FnOnce(&A) + 'static,
+    may_wait: impl Fn() -> bool + 'static,
+) {
+    if !context.waiting() {
+        take_snapshot(actor);
+    } else if may_wait() {
+        context.spawn(wrap_future::<_, A>(ready(())).map(|(), actor: &mut A, context: &mut Context<A>| {
+            stop_after_snapshot(actor, context, take_snapshot, may_wait);
+        }));
+        return;
+    }
+    context.stop();
 }
 
 /// Stops hosting an actor if its creation fails.
@@ -174,6 +202,52 @@ impl Drop for HostingGuard<'_> {
     fn drop(&mut self) {
         if !self.is_created {
             self.actors.let_go(self.actor);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actix::{Handler, Message};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    struct Counter(u64);
+
+    impl Actor for Counter {
+        type Context = Context<Counter>;
+    }
+
+    /// Adds 1 at once, and 1 in a wait.
+    struct AddTwice;
+
+    impl Message for AddTwice {
+        type Result = ();
+    }
+
+    impl Handler<AddTwice> for Counter {
+        type Result = ();
+
+        fn handle(&mut self, _: AddTwice, context: &mut Context<Counter>) {
+            self.0 += 1;
+            context.wait(wrap_future::<_, Counter>(ready(())).map(|(), counter, _| counter.0 += 1));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_last_snapshot_never_has_half_of_a_change() {
+        for (may_wait, expected) in [(true, Some(2)), (false, None)] {
+            let (snapshot_tx, snapshot_rx) = oneshot::channel();
+            let mut context = Context::<Counter>::new();
+            let addr = context.address();
+            addr.do_send(AddTwice);
+            context.spawn(wrap_future::<_, Counter>(ready(())).map(move |(), counter, context| {
+                let take_snapshot = |counter: &Counter| snapshot_tx.send(counter.0).unwrap();
+                stop_after_snapshot(counter, context, take_snapshot, move || may_wait);
+            }));
+            context.into_future(Counter(0)).await;
+            assert_eq!(snapshot_rx.await.ok(), expected);
         }
     }
 }

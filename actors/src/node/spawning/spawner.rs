@@ -1,6 +1,6 @@
 //! Starts and stops the actors that the directory spawns on this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -50,6 +50,8 @@ pub(crate) struct Spawner {
 #[derive(Default)]
 struct SpawnerState {
     local_actors: BTreeMap<String, LocalActor>,
+    /// The starts that wait for the end of an earlier incarnation.
+    successors: BTreeSet<Incarnation>,
     is_leaving: bool,
 }
 
@@ -154,7 +156,11 @@ impl Spawner {
         let has_predecessor =
             || self.lock().local_actors.get(&spec.name).is_some_and(|actor| actor.incarnation < incarnation);
         let ended = async { while has_predecessor() && count.changed().await.is_ok() {} };
-        if timeout(PREDECESSOR_TIMEOUT, ended).await.is_ok() {
+        let has_ended = timeout(PREDECESSOR_TIMEOUT, ended).await.is_ok();
+        if !self.lock().successors.remove(&incarnation) {
+            return;
+        }
+        if has_ended {
             return self.start(&actors, &directory, spec, incarnation);
         }
         // The directory would give the actor up after repeated failures, and its state with it.
@@ -174,10 +180,7 @@ impl Spawner {
         };
         let is_final = match &result {
             Ok(Ending::NotStored(problem)) => {
-                let outcome = Err(format!("{STATE_NOT_STORED}{problem}"));
-                request.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
-                // A leader of protocol 15 ignores that report, and restarts the actor after this one.
-                request.directory.report_left(name.clone(), incarnation);
+                request.directory.report_not_stored(name.clone(), incarnation, problem);
                 false
             }
             Ok(Ending::Ended(end)) => {
@@ -371,6 +374,7 @@ impl ActorSpawner for Spawner {
             if local_actor.incarnation < incarnation {
                 local_actor.actor.into_iter().for_each(|actor| actors.set_end_reason(actor, EndReason::NameLost));
                 local_actor.stop.send_replace(true);
+                state.successors.insert(incarnation);
                 drop(state);
                 let (actors, directory) = (actors.clone(), directory.clone());
                 spawn_on(
@@ -408,6 +412,27 @@ impl ActorSpawner for Spawner {
             local_actor.stop.send_replace(true);
         }
         true
+    }
+
+    fn cancel_unknown_starts(&self, actors: &Actors, known: &BTreeSet<Incarnation>) {
+        let mut cancelled = BTreeSet::new();
+        let mut state = self.lock();
+        state.successors.retain(|incarnation| known.contains(incarnation));
+        for local_actor in state.local_actors.values().filter(|actor| !known.contains(&actor.incarnation)) {
+            local_actor.stop.send_replace(true);
+            cancelled.insert(local_actor.incarnation);
+        }
+        drop(state);
+        if cancelled.is_empty() {
+            return;
+        }
+        // An actor that is hosted later finds the request to stop.
+        for held in actors.held_names() {
+            if held.spawned.is_some_and(|(_, incarnation)| cancelled.contains(&incarnation)) {
+                actors.set_end_reason(held.actor, EndReason::NameLost);
+                actors.let_go(held.actor);
+            }
+        }
     }
 }
 

@@ -354,7 +354,9 @@ impl Directory {
     /// Completes a node's report. Unreported actors have exited while the node was disconnected.
     fn on_report_complete(&mut self, now: Time, link: LinkId, node: NodeId, effects: &mut Effects) {
         let Some(known_node) = self.nodes.get_mut(&node) else { return };
-        let unreported = known_node.unreported.take().unwrap_or_default();
+        let mut unreported = known_node.unreported.take().unwrap_or_default();
+        // A name that the node has lost during its report may have another holder by now.
+        unreported.retain(|name| known_node.registered.contains(name) || known_node.spawned.contains(&**name));
         // A node that was declared dead has probably restarted, which is no failure of its actors.
         let was_down = std::mem::take(&mut known_node.is_down);
         let cause = if was_down { EndCause::NodeLost(known_node.info.name.clone()) } else { EndCause::EndedUnlinked };

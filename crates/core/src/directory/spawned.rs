@@ -350,7 +350,9 @@ impl Directory {
                 self.on_actor_ended(now, name, &EndCause::NodeLeft(node_name), effects);
                 self.start_due_actor(now, name, effects);
             }
-            Err(problem) if problem.starts_with(STATE_NOT_STORED) && self.runs(node, name, incarnation) => {
+            Err(problem)
+                if problem.starts_with(STATE_NOT_STORED) && (is_awaited || self.runs(node, name, incarnation)) =>
+            {
                 self.on_actor_ended(now, name, &EndCause::NotStored(problem), effects);
             }
             Err(problem) if is_awaited => self.on_actor_ended(now, name, &EndCause::StartFailed(problem), effects),

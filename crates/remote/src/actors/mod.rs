@@ -39,8 +39,8 @@ use crate::flow::send_queue::SendQueue;
 use crate::hosting::hosted::HostedActor;
 use crate::hosting::snapshots::Snapshots;
 use crate::hosting::table::ActorTable;
-use crate::links::peer::{LinkLost, RemotePeer, RemoteTarget};
 use crate::hosting::totals::ActorSeries;
+use crate::links::peer::{LinkLost, RemotePeer, RemoteTarget};
 use crate::mailbox::metrics::{ActorMetrics, restart_sampling};
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::{ActorId, LINK_TERMS, ToHost};
@@ -324,7 +324,7 @@ impl Actors {
     pub(crate) fn send_order(&self, name: Option<&str>) -> Arc<SendOrder> {
         match name {
             Some(name) => self.shared.send_orders.of_name(name, self.runtime()),
-            None => SendOrder::new(self.runtime()),
+            None => SendOrder::without_name(self.runtime()),
         }
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct SendOrder {
     open_holder: AtomicU64,
     /// A copy of [`CallQueue::is_rerouting`].
     is_rerouting: AtomicBool,
+    /// False for an address without a name, whose requests go to no other holder.
+    follows_name: bool,
     runtime: Handle,
     state: Mutex<OrderState>,
 }
@@ -75,10 +77,16 @@ pub(crate) enum Obstacle {
 }
 
 impl SendOrder {
-    pub(crate) fn new(runtime: &Handle) -> Arc<SendOrder> {
+    /// The order of an address without a name.
+    pub(crate) fn without_name(runtime: &Handle) -> Arc<SendOrder> {
+        SendOrder::new(runtime, false)
+    }
+
+    fn new(runtime: &Handle, follows_name: bool) -> Arc<SendOrder> {
         Arc::new(SendOrder {
             open_holder: AtomicU64::new(NO_HOLDER),
             is_rerouting: AtomicBool::new(false),
+            follows_name,
             runtime: runtime.clone(),
             state: Mutex::default(),
         })
@@ -298,6 +306,7 @@ impl Place<'_> {
             Stage::Unanswered { ticket, generation: state.generation }
         };
         self.stage = match self.stage {
+            Stage::New if !self.order.follows_name => Stage::New,
             Stage::New => {
                 let mut state = self.order.state.lock();
                 let ticket = state.take_ticket();
@@ -357,7 +366,7 @@ impl SendOrders {
             let live = orders.len();
             orders.reserve(live);
         }
-        let order = SendOrder::new(runtime);
+        let order = SendOrder::new(runtime, true);
         orders.insert(name.into(), Arc::downgrade(&order));
         order
     }
@@ -379,7 +388,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_holder_gets_returned_requests_first_in_whatever_order_they_return() {
-        let order = SendOrder::new(&Handle::current());
+        let order = SendOrder::new(&Handle::current(), true);
         let (mut first, mut second) = (send_request(&order, OLD), send_request(&order, OLD));
         assert!(order.begin_call().take_turn(NEW) == Err(Obstacle::UnansweredRequests));
         second.note_returned();

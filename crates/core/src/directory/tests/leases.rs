@@ -38,6 +38,14 @@ impl Env {
         }
     }
 
+    /// Gives a node a new link, over which it has not reported its names yet.
+    fn begin_report(&mut self, number: u8) {
+        self.link_count += 1;
+        let link = LinkId(self.link_count);
+        self.nodes.get_mut(&number).unwrap().link = Some(link);
+        self.event(Event::Linked { link, node: node(number) });
+    }
+
     pub(super) fn last_answer(&self) -> Option<&Answer> {
         self.answers.get(&self.request_count)
     }
@@ -179,6 +187,41 @@ fn a_former_holder_does_not_win_its_name_back_by_reporting_first() {
     assert_eq!(env.active_holders("a"), [1]);
     env.link(1);
     assert_eq!((env.holders("a"), env.active_holders("a")), (vec![1], vec![1]));
+}
+
+#[test]
+fn the_report_of_a_former_holder_does_not_free_the_name_of_the_present_one() {
+    let mut env = Env::new(2);
+    env.claim(0, "a");
+    env.cut_off(0);
+    env.advance_time(GRACE_US);
+    env.renew(1);
+    env.claim(1, "a");
+
+    env.fail_over(&[0, 1]);
+    env.link(0);
+    env.begin_report(0);
+    env.link(1);
+    env.from(0, FromNode::Names { names: Vec::new(), is_last: true });
+    env.advance_time(GRACE_US);
+    assert_eq!(env.claim(0, "a"), Some(Answer::Taken(node(1))));
+}
+
+#[test]
+fn a_state_that_could_not_be_stored_without_a_link_is_no_failure() {
+    let mut env = Env::new(1);
+    env.spawn(0, spec("a", Restart::Never));
+    env.start_actors(0);
+    env.unlink(0);
+    let (_, incarnation) = env.nodes.get_mut(&0).unwrap().held_names.remove("a").unwrap().spawned.unwrap();
+
+    env.begin_report(0);
+    let outcome = Err(format!("{STATE_NOT_STORED}it is too large"));
+    env.from(0, FromNode::Started { name: "a".to_owned(), incarnation, outcome });
+    env.from(0, FromNode::Names { names: Vec::new(), is_last: true });
+    env.advance_time(1_000_000);
+    env.start_actors(0);
+    assert_eq!(env.holders("a"), [0]);
 }
 
 #[test]
