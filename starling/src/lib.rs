@@ -181,9 +181,9 @@ pub mod entities {
         Registered, RetriedLetters, StoredEntity, StoredState, Subscription, TestEntities, Topic,
     };
 }
+pub use starling_actors::backup;
 #[cfg(feature = "entities")]
 pub use starling_entities::entity;
-pub use starling_actors::backup;
 pub use starling_files as files;
 #[cfg(feature = "frame")]
 pub use starling_frame as frame;

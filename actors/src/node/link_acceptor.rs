@@ -158,7 +158,8 @@ impl LinkAcceptor {
                 return question::answer(link, async { metrics.await.unwrap_or_default() }).await;
             }
             (Ok(Hello::ActorSeries), _) => {
-                let series = async { tokio::task::spawn_blocking(move || self.actors.series()).await.unwrap_or_default() };
+                let series =
+                    async { tokio::task::spawn_blocking(move || self.actors.series()).await.unwrap_or_default() };
                 return question::answer(link, series).await;
             }
             (Ok(Hello::ActorCounts), inboxes) => {
@@ -226,7 +227,8 @@ impl LinkAcceptor {
             (Ok(Hello::WorkerOfBuild { info, kinds, build }), Some(inboxes)) => {
                 if info.node == link.peer {
                     let build = Some(build);
-                    return scheduler_actor::serve_worker(link, info, kinds, build, &self.mesh, inboxes.scheduler).await;
+                    return scheduler_actor::serve_worker(link, info, kinds, build, &self.mesh, inboxes.scheduler)
+                        .await;
                 }
                 LinkRefusal::BadHello
             }

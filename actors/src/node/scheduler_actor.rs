@@ -607,7 +607,8 @@ pub(crate) async fn serve_worker(
     let difference = KindDifference::between(kinds, &Tasks::linked().infos());
     let outbox = Outbox::new();
     let (welcome, worker) = oneshot::channel();
-    let registration = SchedulerInput::WorkerLink { info, difference, build, protocol, outbox: outbox.clone(), welcome };
+    let registration =
+        SchedulerInput::WorkerLink { info, difference, build, protocol, outbox: outbox.clone(), welcome };
     inbox.extend_when_free([registration]).await;
     let Ok((worker, term)) = worker.await else { return };
     let input = |messages| SchedulerInput::FromWorker { worker, messages };

@@ -448,8 +448,15 @@ impl Startup {
         }
         self.has_resumed = !member.quorum.is_new();
         let lease_holders = LeaseHolders::load(self.claimed.as_ref().map(|claimed| claimed.path.as_path()));
-        let leadership =
-            prepare_to_lead(&self.host, &self.config, &self.options, &self.mesh, &self.leaders, &member, lease_holders)?;
+        let leadership = prepare_to_lead(
+            &self.host,
+            &self.config,
+            &self.options,
+            &self.mesh,
+            &self.leaders,
+            &member,
+            lease_holders,
+        )?;
         self.inboxes = Some(leadership.inboxes.clone());
         self.quorum_member = Some(member);
         self.tasks.push(spawn(leadership.run()));

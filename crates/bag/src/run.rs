@@ -318,9 +318,16 @@ impl<'a> BagRun<'a> {
     }
 
     /// Merges each of the `parts` buckets of these outputs in a tree.
-    fn merge_by_encoding(&mut self, outputs: Vec<Future<Buckets>>, spec: &MergeSpec, parts: u32) -> Vec<Future<Buckets>> {
+    fn merge_by_encoding(
+        &mut self,
+        outputs: Vec<Future<Buckets>>,
+        spec: &MergeSpec,
+        parts: u32,
+    ) -> Vec<Future<Buckets>> {
         let parts = self.pick_buckets(outputs, parts).into_iter();
-        parts.filter_map(|outputs| self.tree(outputs, |run, inputs| run.submit(merge_call(spec.clone(), inputs)))).collect()
+        parts
+            .filter_map(|outputs| self.tree(outputs, |run, inputs| run.submit(merge_call(spec.clone(), inputs))))
+            .collect()
     }
 
     /// Picks each bucket of each output, and returns them by bucket.

@@ -35,12 +35,12 @@ pub use access::{AccessControl, AccessError, Confirmation, MemberProblem, Rotate
 pub use allocations::TaskAllocations;
 #[doc(hidden)]
 pub use client_secrets::SecretRef;
+#[doc(hidden)]
+pub use cluster::TYPE_RECORD_PREFIX;
 pub use cluster::{
     Cluster, ConnectOptions, Detached, ProfileError, ScatterOptions, SchedulerInfo, Scope, TaskRecording, TaskStream,
     WeakCluster,
 };
-#[doc(hidden)]
-pub use cluster::TYPE_RECORD_PREFIX;
 pub use cluster_error::ClusterError;
 pub use embed::{LocalOptions, ProcessesError};
 #[doc(hidden)]

@@ -47,9 +47,12 @@ impl Drop for OldNode {
 
 async fn start_new(role: NodeRole, port: u16, join: u16) -> Node {
     let addr = |port: u16| vec![parse_addr(&format!("/ip4/127.0.0.1/tcp/{port}")).unwrap()];
-    Node::start_with(NodeConfig { listen: addr(port), join: addr(join), nthreads: 2, ..NodeConfig::new(role) }, MeshOptions::default().insecure())
-        .await
-        .unwrap()
+    Node::start_with(
+        NodeConfig { listen: addr(port), join: addr(join), nthreads: 2, ..NodeConfig::new(role) },
+        MeshOptions::default().insecure(),
+    )
+    .await
+    .unwrap()
 }
 
 /// Connects a client that is not on a node, as soon as the port has a leader.

@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use parking_lot::RwLock;
 use starling_actors::coordination::{CoordinationError, LoggedEvent};
 use starling_actors::{
-    ActorState, ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile, ProfileError,
-    SchedulerInfo, Scope, WorkerVitals,
+    ActorState, ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile,
+    ProfileError, SchedulerInfo, Scope, WorkerVitals,
 };
 use starling_core::explain::Explanation;
 use starling_core::ids::{JobId, NodeId, TaskId};

@@ -495,8 +495,7 @@ async fn a_profile_of_an_unknown_node_is_refused() {
 #[tokio::test]
 async fn a_port_in_use_is_skipped() {
     let first = dashboard().await;
-    let second =
-        Dashboard::of_source(Box::new(FakeCluster { has_leader: true }), first.addr(), None).await.unwrap();
+    let second = Dashboard::of_source(Box::new(FakeCluster { has_leader: true }), first.addr(), None).await.unwrap();
     assert!(second.addr().port() > first.addr().port());
 }
 

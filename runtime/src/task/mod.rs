@@ -32,15 +32,15 @@ pub use future::{ClientError, Future, FutureInner, FutureStatus, ResultSource};
 pub use graph::{Graph, GraphParts, Key, key};
 #[doc(hidden)]
 pub use graph_types::GraphTypes;
-pub(crate) use origin::OriginScope;
-#[doc(hidden)]
-pub use origin::current_origin;
 /// For the code that the macros write.
 #[doc(hidden)]
 pub use inventory;
 pub use json::{
     ArrayProblem, JsonArgumentError, JsonCallError, JsonEntry, JsonParameter, JsonResultError, encode_json,
 };
+pub(crate) use origin::OriginScope;
+#[doc(hidden)]
+pub use origin::current_origin;
 
 use std::collections::BTreeMap;
 use std::fmt;

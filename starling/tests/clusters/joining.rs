@@ -24,7 +24,12 @@ async fn a_worker_retries_until_the_scheduler_answers_or_the_death_timeout_expir
             drop(with_timeout(listener.accept()).await);
         }
         drop(listener);
-        Node::start_with(NodeConfig { listen: addrs.clone(), ..NodeConfig::new(NodeRole::Scheduler) }, MeshOptions::default().insecure()).await.unwrap()
+        Node::start_with(
+            NodeConfig { listen: addrs.clone(), ..NodeConfig::new(NodeRole::Scheduler) },
+            MeshOptions::default().insecure(),
+        )
+        .await
+        .unwrap()
     };
     let (worker, scheduler) = tokio::join!(start_worker(&addrs, None, HOUR), late_scheduler);
     worker.unwrap().shutdown().await;

@@ -35,7 +35,12 @@ fn start_host(leader: &Node) -> Host {
 async fn a_message_that_crashes_its_process_is_set_aside() {
     if let Ok(join) = std::env::var(JOIN) {
         let (listen, join) = (vec![parse_addr("127.0.0.1:0").unwrap()], vec![parse_addr(&join).unwrap()]);
-        let _node = Node::start_with(NodeConfig { listen, join, ..NodeConfig::new(NodeRole::Service) }, MeshOptions::default().insecure()).await.unwrap();
+        let _node = Node::start_with(
+            NodeConfig { listen, join, ..NodeConfig::new(NodeRole::Service) },
+            MeshOptions::default().insecure(),
+        )
+        .await
+        .unwrap();
         return tokio::time::sleep(Duration::from_secs(300)).await;
     }
     let directory = tempfile::tempdir().unwrap();

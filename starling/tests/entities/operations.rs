@@ -19,9 +19,12 @@ async fn push(node: &Node, number: u64) -> Vec<u64> {
 /// A node that joins nobody.
 async fn first_node(port: u16, data: &Path) -> Node {
     let (listen, data_dir) = (vec![parse_addr(&format!("127.0.0.1:{port}")).unwrap()], Some(DataDir::At(data.into())));
-    Box::pin(Node::start_with(NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) }, MeshOptions::default().insecure()))
-        .await
-        .unwrap()
+    Box::pin(Node::start_with(
+        NodeConfig { listen, data_dir, nthreads: 1, ..NodeConfig::new(NodeRole::Auto) },
+        MeshOptions::default().insecure(),
+    ))
+    .await
+    .unwrap()
 }
 
 async fn three_voters(port: u16, directory: &Path) -> Vec<Node> {

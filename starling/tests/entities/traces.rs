@@ -128,7 +128,9 @@ impl actix::Handler<Chain> for Front {
 async fn start(role: NodeRole, join: Option<&Node>, options: MeshOptions) -> Node {
     let listen = vec![parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
     let join = join.map(Node::listen_addrs).unwrap_or_default();
-    Node::start_with(NodeConfig { listen, join, nthreads: 1, ..NodeConfig::new(role) }, options.insecure()).await.unwrap()
+    Node::start_with(NodeConfig { listen, join, nthreads: 1, ..NodeConfig::new(role) }, options.insecure())
+        .await
+        .unwrap()
 }
 
 async fn start_front(node: &Node) -> RemoteAddr<Front> {

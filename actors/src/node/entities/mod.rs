@@ -13,7 +13,8 @@ use starling_client::Cluster;
 use starling_context::NodeResources;
 use starling_core::ids::{NodeId, Term};
 use starling_entities::embed::{
-    ConnectError, Connection, EntityService, EntityType, Environment, Presence, RedbStorage, ServiceConfig, polled_handler,
+    ConnectError, Connection, EntityService, EntityType, Environment, Presence, RedbStorage, ServiceConfig,
+    polled_handler,
 };
 use starling_entities::{AdminError, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
 use starling_link::question::ask;

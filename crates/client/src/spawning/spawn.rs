@@ -112,8 +112,7 @@ impl<A: RemoteActor> Spawning<A> {
 
     fn spec(&self) -> Result<ActorSpec, SpawnError> {
         let type_name = type_name::<A>();
-        let args = encode_with_layout(&self.args, Names::IfNeeded, ARGS_BYTES_MAX)
-            .map_err(|error| {
+        let args = encode_with_layout(&self.args, Names::IfNeeded, ARGS_BYTES_MAX).map_err(|error| {
             SpawnError::Encode { type_name, message: format!("{}: {error}", std::any::type_name::<A::Args>()) }
         })?;
         if args.len() > ARGS_BYTES_MAX {

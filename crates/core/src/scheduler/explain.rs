@@ -121,9 +121,7 @@ impl ClusterState {
             )
         });
         // However many workers are busy, the explanation shows that others are idle because of their build.
-        let is_idle = |obstacle: &WorkerObstacle| {
-            matches!(&obstacle.reason, ObstacleReason::Base(kind) if kind.is_idle_other_build())
-        };
+        let is_idle = |obstacle: &WorkerObstacle| matches!(&obstacle.reason, ObstacleReason::Base(kind) if kind.is_idle_other_build());
         if let Some(position) = obstacles.iter().position(is_idle).filter(|position| *position >= NAMED_MAX) {
             obstacles.swap(position, NAMED_MAX - 1);
         }

@@ -16,9 +16,9 @@ use crate::actors::Actors;
 use crate::error::RegisterError;
 use crate::hosting::snapshots::Snapshot;
 use crate::hosting::table::NameTaken;
+use crate::mailbox::delivery::Control;
 use crate::mailbox::lease::NodeLease;
 use crate::mailbox::pausing::ActorLease;
-use crate::mailbox::delivery::Control;
 use crate::mailbox::snapshot_gate::{SnapshotGate, TakeSnapshot};
 use crate::protocol::wire::{ActorId, ToHost, Version};
 

@@ -194,7 +194,9 @@ pub(super) async fn service(member: &Node) -> Node {
 pub(super) async fn service_with_drain(member: &Node, drain_timeout: Duration) -> Node {
     let listen = vec![parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
     let config = NodeConfig { listen, join: member.listen_addrs(), ..NodeConfig::new(NodeRole::Service) };
-    with_timeout(Node::start_with(config, MeshOptions::default().insecure().drain_timeout(drain_timeout))).await.unwrap()
+    with_timeout(Node::start_with(config, MeshOptions::default().insecure().drain_timeout(drain_timeout)))
+        .await
+        .unwrap()
 }
 
 /// Asserts that a future is still pending after a while. A slow machine can only hide a fault.

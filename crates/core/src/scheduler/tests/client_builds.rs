@@ -102,7 +102,8 @@ fn on_gpu(mut spec: TaskSpec) -> TaskSpec {
 /// Restricts a task to the worker with this number.
 fn on_worker(mut spec: TaskSpec, worker: u32, allow_other_workers: bool) -> TaskSpec {
     let workers = [format!("worker {worker}")].into();
-    spec.options.requirements = Some(Arc::new(Requirements { workers, allow_other_workers, ..Requirements::default() }));
+    spec.options.requirements =
+        Some(Arc::new(Requirements { workers, allow_other_workers, ..Requirements::default() }));
     spec
 }
 
