@@ -262,10 +262,14 @@ async fn an_old_file_stays_without_the_right_to_delete() {
 async fn new_files_that_cannot_be_deleted_are_counted() {
     let session = Session::new().await;
     for format in ["csv", "arrow"] {
-        let uploads = std::sync::atomic::AtomicUsize::new(0);
+        // The third file is refused each time, since the store's client may repeat a request.
+        let uploads = parking_lot::Mutex::new(Vec::new());
         session.bucket.refuse(move |request| {
-            let is_third =
-                request.completes_object() && uploads.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 2;
+            let mut uploads = uploads.lock();
+            if request.completes_object() {
+                uploads.push(request.path.clone());
+            }
+            let is_third = request.completes_object() && uploads.get(2) == Some(&request.path);
             is_third || request.deletes_objects()
         });
         let directory = session.bucket.directory_with(&Files::new());
