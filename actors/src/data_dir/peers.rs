@@ -69,7 +69,6 @@ pub(crate) fn read(directory: &Path) -> Vec<Member> {
 }
 
 /// Removes the peers of a cluster that the directory has left.
-#[cfg(feature = "entities")]
 pub(crate) fn forget(directory: &Path) -> io::Result<()> {
     write(directory, &[])
 }
