@@ -6,7 +6,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::cbor_reader::Reader;
 use crate::check::{Check, DEPTH_MAX, Place};
+use crate::default_fields::{DefaultFields, find_lost_field};
 use crate::round_trip::ReaderType;
 
 /// The largest scratch buffer that a thread keeps.
@@ -40,7 +42,7 @@ pub fn encode_checked<T: Serialize + DeserializeOwned>(value: &T, known_good: &[
     Ok(encoded)
 }
 
-/// The error is the reason why the bytes are not a `T`.
+/// Decodes the first item, and ignores any bytes after it. The error is the reason why the item is not a `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     use ciborium::de::Error;
     // Types that parse a string need all of it in the buffer.
@@ -53,6 +55,23 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
         Error::RecursionLimitExceeded => "it is nested too deeply".to_owned(),
         Error::Io(_) | Error::Syntax(_) => "it is not valid CBOR".to_owned(),
     })
+}
+
+/// As [`decode`], and refuses a message with a field that `T` would ignore, unless that field is in `defaults`.
+///
+/// Ignored fields are also found under `flatten` and in tagged enums. They are not found within untagged enums, the
+/// keys of maps, the values of a flattened map or `Option`, or a type that reads a generic value and picks from it.
+pub fn decode_refusing_unknown<T: DeserializeOwned>(bytes: &[u8], defaults: &DefaultFields) -> Result<T, String> {
+    let value = decode(bytes)?;
+    match find_lost_field::<T>(bytes, defaults) {
+        Some(name) => Err(format!("this program does not know its field `{name}`")),
+        None => Ok(value),
+    }
+}
+
+/// The length of the first item, in bytes. `None` if the item is incomplete, malformed or nested too deeply to decode.
+pub fn item_length(bytes: &[u8]) -> Option<usize> {
+    Reader::new(bytes).skip().ok().map(<[u8]>::len)
 }
 
 /// Lends an empty buffer.

@@ -17,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 
 use crate::check::WrittenVariant;
+use crate::field_model::FieldModel;
 use crate::layout::{Kind, Layout, Subkind};
 use crate::probe::{ELEMENTS_MAX, ProbeFn, probe};
 
@@ -40,6 +41,8 @@ pub struct Schema {
     pub(crate) may_lose_some: bool,
     /// The variants that are known to arrive as themselves, although the reader does not list their names.
     pub(crate) verified_variants: RwLock<BTreeSet<WrittenVariant>>,
+    /// What the messages so far have shown about the type's fields in CBOR.
+    pub(crate) field_model: FieldModel,
     layout: OnceLock<Option<Vec<u8>>>,
     list_layout: OnceLock<Option<Vec<u8>>>,
     verdicts: Mutex<Vec<Verdict>>,
@@ -110,6 +113,7 @@ impl Schema {
             nodes,
             built_in_nodes: OnceLock::new(),
             verified_variants: RwLock::default(),
+            field_model: FieldModel::new(),
             layout: OnceLock::new(),
             list_layout: OnceLock::new(),
             verdicts: Mutex::default(),

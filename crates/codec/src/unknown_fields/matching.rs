@@ -10,7 +10,7 @@ use ciborium::Value;
 use crate::cbor;
 
 /// An element of a list, or the value of an entry.
-pub(super) fn child(value: &Value, index: usize) -> Option<&Value> {
+pub(crate) fn child(value: &Value, index: usize) -> Option<&Value> {
     match value {
         Value::Array(elements) => elements.get(index),
         Value::Map(entries) => entries.get(index).map(|(_, value)| value),
@@ -18,7 +18,7 @@ pub(super) fn child(value: &Value, index: usize) -> Option<&Value> {
     }
 }
 
-pub(super) fn child_mut(value: &mut Value, index: usize) -> Option<&mut Value> {
+pub(crate) fn child_mut(value: &mut Value, index: usize) -> Option<&mut Value> {
     match value {
         Value::Array(elements) => elements.get_mut(index),
         Value::Map(entries) => entries.get_mut(index).map(|(_, value)| value),

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use ciborium::Value;
 use serde::{Deserialize, Serialize};
 
-use self::matching::{child, child_mut, match_changed, match_loaded};
+pub(crate) use self::matching::{child, child_mut};
+use self::matching::{match_changed, match_loaded};
 use crate::cbor;
 
 /// The largest number of names that are tried one by one, each with a decoding of the state. There are more only if
