@@ -143,7 +143,8 @@ impl MeshOptions {
 
     /// Sets the time that the queued and running handlers of this node's actors get to finish, at
     /// [`shutdown`](crate::Node::shutdown) and `stop_actor`. The default is 5 seconds. A handler that blocks its actor gets
-    /// 10 seconds more.
+    /// 10 seconds more. The running handlers of entities get the same time before each planned move. A shutdown spends it
+    /// once, for actors and entities together.
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> MeshOptions {
         self.drain_timeout = Some(timeout);

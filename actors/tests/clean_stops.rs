@@ -73,8 +73,7 @@ async fn stop_clusters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_shut_down_log_no_warning() {
-    // openraft warns of late messages in every election.
-    let log = tracing_subscriber::fmt().with_ansi(false).with_env_filter("warn,openraft=off");
+    let log = tracing_subscriber::fmt().with_ansi(false).with_env_filter("warn");
     log.with_writer(|| LogWriter).init();
     timeout(TEST_TIMEOUT, Box::pin(stop_clusters())).await.unwrap();
     assert_eq!(String::from_utf8_lossy(&LOG.lock()), "");

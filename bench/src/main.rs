@@ -67,7 +67,7 @@ enum BenchCommand {
     Wire(CommonOptions),
     /// Measure asks and tells between actors of two processes, and of two threads, and what many actors cost.
     Actors(CommonOptions),
-    /// Measure entities: calls with and without stored state, their memory, and the pause after a node is killed.
+    /// Measure entities: calls with and without stored state, scans, their memory, and the pause after a node is killed.
     Entities(CommonOptions),
     /// Measure computations over large arrays, against single-process baselines.
     #[cfg(feature = "arrays")]

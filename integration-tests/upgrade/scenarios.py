@@ -10,7 +10,7 @@ import sys
 import time
 from dataclasses import replace
 
-from processes import Build, Cluster, ServiceProcess, TaskProcess, wait_for
+from processes import TIMEOUT_SECONDS, Build, Cluster, ServiceProcess, TaskProcess, wait_for
 
 
 def upgrade(cluster, name, new):
@@ -190,6 +190,36 @@ def tickets_are_bound_once_every_node_is_upgraded(cluster, old, new):
     cluster.connect(old).ask("exchange", "guest", "late")
 
 
+def a_new_feature_waits_for_the_upgrade_and_then_shuts_old_nodes_out(cluster, old, new):
+    def assert_fails(reason, *command):
+        process, log = cluster.spawn("refused", old, command, stdin=subprocess.DEVNULL)
+        assert process.wait(TIMEOUT_SECONDS) != 0
+        assert reason in log.read_text(), log.read_text()
+
+    cluster.start_node("scheduler", new, "scheduler")
+    cluster.start_node("late", old, "worker")
+    program = TaskProcess(cluster, "program", new)
+    answer = program.ask("key")
+    assert "idempotency keys cannot be used while node late runs" in answer, answer
+    cluster.nodes["late"].stop()
+    cluster.nodes["late"].start(new)
+    wait_for("answer to the call with a key", lambda: program.ask("key") == "7")
+    program.finish()
+
+    refusal = f"it speaks protocol version {new.protocol}"
+    for node in cluster.nodes.values():
+        assert_fails(refusal, old.program, "--role", "worker", "--no-listen", "--join", node.address)
+        assert_fails("Version", old.service, "host", node.address)
+        assert "is refused, since the cluster uses features of a later release" in cluster.log(node.name, new)
+    assert_fails("entities use features", old.program, "entities", "backup", "backup", "--join", cluster.address)
+    cluster.connect(old).ask("exchange", "late")
+    assert cluster.clients.pop().finish()
+
+    cluster.nodes["scheduler"].stop()
+    options = ["--role", "scheduler", "--listen", "127.0.0.1:0", "--data-dir", "scheduler"]
+    assert_fails("another version of the program wrote it", old.program, *options)
+
+
 def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     cluster.start_node("scheduler", new, "scheduler")
     cluster.start_node("local", old, "worker")
@@ -239,6 +269,7 @@ def main():
         entities_change_while_their_voters_and_hosts_are_replaced,
         a_program_with_rust_tasks_computes_under_either_leader,
         tickets_are_bound_once_every_node_is_upgraded,
+        a_new_feature_waits_for_the_upgrade_and_then_shuts_old_nodes_out,
         a_task_that_the_worker_lacks_fails_with_its_name,
         a_scheduler_is_downgraded_on_its_data_directory,
         collections_run_on_workers_with_the_other_package,

@@ -1,11 +1,13 @@
 //! A worker of this tree that has tasks of its own, and calls them: `upgrade-tasks NAME ADDRESS...`.
 //!
 //! Unlike `node`, it announces its build, which a leader of the previous release must never get to see. It computes in
-//! rounds until the end of its input, and answers each line of the input with the number of rounds so far.
+//! rounds until the end of its input, and answers each line of the input with the number of rounds so far. It
+//! answers the line `key` with the outcome of a call to an entity with an idempotency key, which needs protocol 16.
 
 use std::io::Write;
 
 use serde::{Deserialize, Serialize};
+use starling::entities::{Context, Durable, Entity, Handler};
 use starling::mesh::parse_addr;
 use starling::prelude::task;
 use starling::{Bag, BoxError, Cluster, ClusterSecret, Node, NodeConfig, NodeRole};
@@ -20,6 +22,28 @@ struct Order {
 fn double(number: u64) -> u64 {
     2 * number
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Total {
+    cents: u64,
+}
+
+impl Entity for Total {
+    const NAME: &str = "total";
+}
+
+impl Durable for Total {}
+
+impl Handler<Order> for Total {
+    type Reply = u64;
+
+    async fn handle(&mut self, order: Order, _: &mut Context<Total>) -> u64 {
+        self.cents += order.cents;
+        self.cents
+    }
+}
+
+starling::entity!(durable Total: Order);
 
 /// Runs the task alone and in batches, and then a bag, whose tasks without a closure may run on either release.
 async fn compute_round(cluster: &Cluster) -> Result<(), BoxError> {
@@ -59,6 +83,11 @@ async fn main() -> Result<(), BoxError> {
         compute_round(&cluster).await?;
         rounds += 1;
         match line {
+            Ok(line) if line == "key" => {
+                let sent = node.entity::<Total>("all").idempotency_key("k").send(Order { cents: 7 }).await;
+                let outcome = sent.map_or_else(|error| error.to_string(), |cents| cents.to_string());
+                writeln!(std::io::stdout(), "{}", serde_json::to_string(&outcome)?)?;
+            }
             Ok(_) => writeln!(std::io::stdout(), "{rounds}")?,
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => break,

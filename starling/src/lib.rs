@@ -176,9 +176,10 @@ pub use starling_core::wire::{JobSummary, KeptName};
 pub mod entities {
     pub use starling_actors::{admin_of, recover, restore, restore_replacing};
     pub use starling_entities::{
-        Accepts, AdminError, Context, DeadLetter, Durable, Encoded, Entities, Entity, EntityAdmin, EntityError,
-        EntityHost, EntityLoad, EntityOverview, EntityRef, EntityStats, EntityTypeOverview, Epoch, Handler, MessageId,
-        Registered, RetriedLetters, StoredEntity, StoredState, Subscription, TestEntities, Topic,
+        Accepts, AdminError, Backlog, ChangeBatch, ChangeFeed, Context, DeadLetter, Durable, Encoded, Entities, Entity,
+        EntityAdmin, EntityError, EntityHost, EntityLoad, EntityOverview, EntityRef, EntityStats, EntityTypeOverview,
+        Epoch, FeedInfo, Handler, Idempotent, KeyRange, MessageId, PostBuilder, PostFailure, PostOutcome, PostReply,
+        Registered, RetriedLetters, Scan, StoredEntity, StoredState, Subscription, TestEntities, Topic,
     };
 }
 pub use starling_actors::backup;

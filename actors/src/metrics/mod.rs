@@ -1,10 +1,14 @@
 //! Writes the Prometheus text format, for the dashboard and for a service that serves the metrics of its entities itself.
 
 mod entities;
+#[cfg(feature = "entities")]
+mod entity_queues;
 
 use std::fmt::Write;
 
 pub use self::entities::{entity_metrics, name_of};
+#[cfg(feature = "entities")]
+pub(crate) use self::entity_queues::{backlog_metrics, node_metrics};
 
 /// The output buffer. Writing to a string cannot fail.
 #[derive(Default)]

@@ -1,12 +1,14 @@
 //! The graceful end of a node's actors and entities, when it shuts down or its worker retires.
 //!
-//! 1. Readiness fails, no actor is started here any more, and other nodes stop sending to this one's actors.
+//! 1. Readiness fails, no actor, post or reminder is started here any more, and other nodes stop sending to this one's actors.
 //! 2. The actors finish their messages. They still answer each other.
 //! 3. Spawned actors take their last snapshots, and the directory starts them elsewhere.
 //! 4. Entities move, while registered actors still answer them.
 //! 5. The registered actors finish, and those that the node has started stop.
 //! 6. The node's tells and answers are delivered.
 //! 7. A leader lets the entities of the other nodes finish their handlers, and hands over its vote and its leadership.
+//!
+//! The steps share one `drain_timeout`.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -49,6 +51,8 @@ impl Departure {
         let (began_at, deadlines) = (Instant::now(), self.deadlines());
         self.directory_link.announce_leaving();
         self.spawner.begin_leaving();
+        #[cfg(feature = "entities")]
+        self.entities.begin_shutdown();
         while !self.actors.are_all_drained() && Instant::now() < deadlines.handlers {
             if began_at.elapsed() >= IDLE_MOVE_DELAY {
                 self.spawner.release_actors(deadlines, |actor| self.actors.is_drained(actor));
@@ -63,7 +67,7 @@ impl Departure {
         self.spawner.release_actors(deadlines, |_| true);
         self.spawner.wait_for_actors().await;
         #[cfg(feature = "entities")]
-        self.entities.leave_after_handlers(self.drain_timeout).await;
+        self.entities.leave_by(deadlines.handlers).await;
         self.actors.finish_all_handlers(deadlines.leaving_at_least(LAST_STEP_TIMEOUT.min(self.drain_timeout))).await;
         self.threads.stop_actors(request, deadlines.leaving_at_least(LAST_STEP_TIMEOUT).blocked).await;
         self.actors.deliver_outgoing().await;
@@ -72,7 +76,7 @@ impl Departure {
     /// Step 7.
     pub(super) async fn hand_over(&self, member: &QuorumMember) {
         #[cfg(feature = "entities")]
-        self.entities.pause_before_new_leader().await;
+        self.entities.pause_before_new_leader(self.deadlines.get().map(|deadlines| deadlines.handlers)).await;
         member.hand_over().await;
         member.quorum.hand_over_leadership().await;
     }

@@ -31,7 +31,7 @@ use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 pub struct NodeHandle {
     pub(super) mesh: Mesh,
     #[cfg(feature = "entities")]
-    pub(super) entities: starling_entities::Entities,
+    pub(super) entities: starling_entities::embed::EntityService,
     pub(super) leaders: Leaders,
     pub(super) leader_health: LeaderHealth,
     pub(super) quorum_member: Option<QuorumMember>,
@@ -222,7 +222,7 @@ impl NodeHandle {
             None,
         );
         #[cfg(feature = "entities")]
-        let status = super::entities::with_clock_skews(status, &self.entities);
+        let status = super::entities::with_clock_skews(status, self.entities());
         status
     }
 
@@ -260,7 +260,7 @@ impl NodeHandle {
     pub fn check_safe_to_stop(&self) -> Result<(), UnsafeToStop> {
         self.quorum_member.as_ref().map_or(Ok(()), QuorumMember::check_safe_to_stop)?;
         #[cfg(feature = "entities")]
-        if let Some(type_name) = self.entities.last_hosted_type() {
+        if let Some(type_name) = self.entities().last_hosted_type() {
             return Err(UnsafeToStop::LastHost { type_name });
         }
         Ok(())
@@ -286,5 +286,18 @@ impl NodeHandle {
     /// As [`Node::cluster`](super::Node::cluster).
     pub async fn cluster(&self) -> Result<Cluster, ClusterError> {
         self.node_client.cluster().await
+    }
+}
+
+/// The dashboard calls these methods with or without the feature.
+#[cfg(not(feature = "entities"))]
+#[doc(hidden)]
+impl NodeHandle {
+    pub fn own_entity_metrics(&self) -> String {
+        String::new()
+    }
+
+    pub async fn entity_backlog_metrics(&self) -> String {
+        String::new()
     }
 }

@@ -133,7 +133,7 @@ impl LinkAcceptor {
             (Ok(Hello::ReleaseVotes { nodes }), _) => {
                 #[cfg(feature = "entities")]
                 if let Some(entities) = self.entities.as_ref().filter(|_| nodes.contains(&self.mesh.node())) {
-                    entities.pause_before_new_leader().await;
+                    entities.pause_before_new_leader(None).await;
                 }
                 let release = retirement::release_votes(&self.mesh, self.quorum_member.as_ref(), nodes);
                 return question::answer(link, release).await;

@@ -209,12 +209,15 @@ impl QuorumMember {
         self.peers.borrow().clone()
     }
 
-    /// Tells the mesh which cluster's tickets it must admit.
+    /// Tells the mesh which cluster's tickets it must admit, and whether it must refuse nodes of protocol 15.
     fn report_lineage(&self) {
+        let needs_protocol_16 = self.quorum.view().borrow().needs_protocol_16;
+        self.mesh.set_needs_protocol_16(needs_protocol_16);
         self.mesh.set_lineage(self.quorum.lineage());
     }
 
-    /// Reports the lineage whenever the node may have joined or abandoned a cluster, until the quorum stops.
+    /// Reports the lineage whenever the node may have joined or abandoned a cluster, or its log may need a later
+    /// protocol, until the quorum stops.
     pub(crate) async fn follow_lineage(self) {
         let mut view = self.quorum.view();
         self.report_lineage();

@@ -50,13 +50,16 @@ impl Shutdown {
         self.snapshots.flush_hosts().await;
         if let Some(quorum_member) = &self.quorum_member {
             departure.hand_over(quorum_member).await;
+        }
+        // A leader without a successor still reads the table, and would log errors once the quorum has closed it.
+        #[cfg(feature = "entities")]
+        departure.entities.close();
+        if let Some(quorum_member) = &self.quorum_member {
             quorum_member.quorum.clone().shutdown().await;
         }
         if let Some(directory) = &self.directory {
             directory_actor::leave(directory).await;
         }
-        #[cfg(feature = "entities")]
-        departure.entities.close();
         departure.actors.close();
         self.mesh.shutdown().await;
         // Deleting files may take long. This fails only if the runtime ends first, and then dropping the node closes

@@ -310,7 +310,7 @@ impl Startup {
         let handle = NodeHandle {
             mesh: self.mesh.clone(),
             #[cfg(feature = "entities")]
-            entities: entities.service.entities().clone(),
+            entities: entities.service.clone(),
             leaders: self.leaders.clone(),
             leader_health: LeaderHealth::new(directory_link.clone()),
             quorum_member: self.quorum_member.clone(),

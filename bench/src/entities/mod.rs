@@ -1,5 +1,5 @@
-//! `bench entities`: the rate of calls with and without stored state, the memory of a million entities, and the pause
-//! after their owner is killed. Nothing is pinned to a core.
+//! `bench entities`: the rate of calls with and without stored state, scans, the memory of a million entities, and the
+//! pause after their owner is killed. Nothing is pinned to a core.
 
 mod program;
 
@@ -33,6 +33,9 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         }
         if plan.is_selected("durable-1000") {
             Box::pin(durable_calls(plan, report)).await?;
+        }
+        if ["scan", "scan-writers"].iter().any(|case| plan.is_selected(case)) {
+            Box::pin(scans(plan, report)).await?;
         }
         if plan.is_selected("memory-volatile") {
             report.push(Box::pin(memory::<Counter<false>>("memory-volatile", plan)).await?);
@@ -140,6 +143,41 @@ async fn durable_calls(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Re
     report.push(ResultLine::new(BENCH, case, "volatile", RATE_UNIT, &volatile).note("the same cluster"));
     let syncs = fsync_rate(plan, cluster.directory.path())?;
     report.push(ResultLine::new(BENCH, case, "fsync", RATE_UNIT, &syncs).note("appends of 64 bytes, each synced"));
+    Ok(())
+}
+
+/// The time of a scan of small states, and the rate of 1,000 writers without a scan and beside repeated scans.
+async fn scans(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()> {
+    let (cluster, states) = (EntityCluster::start(3).await?, if plan.quick { 10_000_u64 } else { 100_000 });
+    let create = |key: u64| cluster.caller.entity::<Counter<true>>(format!("stored-{key}")).send(Count::new());
+    stream::iter(0..states).map(create).buffer_unordered(4_000).try_collect::<Vec<u64>>().await?;
+    let time_scan = async || -> anyhow::Result<f64> {
+        let (started, scan) = (Instant::now(), cluster.caller.entities().scan::<Counter<true>>().prefix("stored-"));
+        let scanned = scan.try_fold(0_u64, |count, _| std::future::ready(Ok(count + 1))).await?;
+        ensure!(scanned == states, "the scan has returned {scanned} of {states} states");
+        Ok(started.elapsed().as_secs_f64())
+    };
+    let mut repeat = Repeat::start(plan.runs, plan.budget());
+    while repeat.should_continue() {
+        repeat.add(time_scan().await?);
+    }
+    report.push(ResultLine::new(BENCH, "scan", STARLING, "s", &repeat.finish()).with(SIZE, states));
+
+    let alone = entity_rate::<Counter<true>>(plan, &cluster, 1_000).await?;
+    let scan_until_error = async {
+        loop {
+            if let Err(error) = time_scan().await {
+                break error;
+            }
+        }
+    };
+    let beside_scans = tokio::select! {
+        rate = entity_rate::<Counter<true>>(plan, &cluster, 1_000) => rate?,
+        error = scan_until_error => return Err(error),
+    };
+    report
+        .push(ResultLine::new(BENCH, "scan-writers", STARLING, RATE_UNIT, &beside_scans).note("beside repeated scans"));
+    report.push(ResultLine::new(BENCH, "scan-writers", "no-scan", RATE_UNIT, &alone).note("the same cluster"));
     Ok(())
 }
 

@@ -114,22 +114,20 @@ pub(crate) enum NodeCommand {
     Man(manual::ManOptions),
 }
 
-/// A node's default log filter, which `STARLING_LOG` overrides. openraft is off because it reports an unreachable voter
-/// several times a second, and the quorum already reports it once. delta_kernel logs errors that it also returns.
-pub(crate) const NODE_LOG_FILTER: &str =
-    "warn,delta_kernel=off,openraft=off,starling_runtime=info,starling_actors=info";
+/// A node's default log filter, which `STARLING_LOG` overrides. delta_kernel logs errors that it also returns.
+pub(crate) const NODE_LOG_FILTER: &str = "warn,delta_kernel=off,starling_runtime=info,starling_actors=info";
 
 impl NodeCommand {
     pub(crate) fn log(&self) -> &'static str {
         match self {
             // Log lines of the embedded nodes would be interleaved with the rows.
             #[cfg(feature = "frame")]
-            NodeCommand::Sql(_) => "error,delta_kernel=off,openraft=off,starling_collections=warn",
+            NodeCommand::Sql(_) => "error,delta_kernel=off,starling_collections=warn",
             // Log lines would corrupt the display.
             #[cfg(feature = "dashboard")]
             NodeCommand::Top(_) => "off",
             // It may replace the leader, whose loss its own client would report.
-            NodeCommand::Retire(_) => "error,openraft=off",
+            NodeCommand::Retire(_) => "error",
             _ => NODE_LOG_FILTER,
         }
     }

@@ -4,21 +4,23 @@ use std::fmt::Display;
 use std::marker::PhantomData;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde::Serialize;
 use starling_codec::UnknownFields;
 
-use crate::clock::millis;
+use crate::clock::{millis, system_time};
 use crate::codec;
 use crate::entity::{Accepts, Durable, Registered};
 use crate::entity_ref::EntityRef;
 use crate::error::EntityError;
-use crate::host::run::{Change, Run};
+use crate::gate::Feature;
+use crate::host::run::{Change, Refusal, Run};
 use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, check_length};
-use crate::mail::{Content, MAIL_BYTES_MAX, MailChange, POST_BYTES_MAX};
+use crate::mail::MailChange;
 use crate::node::Entities;
+use crate::post::{PostBuilder, PreparedPost};
 use crate::record::Reminder;
 use crate::registry::Persistence;
 
@@ -46,9 +48,19 @@ pub(crate) struct Invocation {
     /// The size of `posts`.
     pub(crate) post_bytes: usize,
     pub(crate) is_deleted: bool,
+    /// The feature of protocol 16 that `posts` use.
+    pub(crate) required_feature: Option<Feature>,
 }
 
 impl Invocation {
+    /// Fails if the changes since the last commit use a feature that the cluster cannot have.
+    pub(crate) async fn check_features(&self) -> Result<(), EntityError> {
+        match self.required_feature {
+            Some(feature) => Box::pin(self.run.node.session.require(feature)).await,
+            None => Ok(()),
+        }
+    }
+
     /// The changes since the last call. `encode` returns the state, unless it is deleted.
     pub(crate) fn take_change(
         &mut self,
@@ -92,7 +104,13 @@ impl<E> Context<E> {
         self.invocation.run.epoch()
     }
 
-    /// The id of the message. `None` for a reminder.
+    /// The cluster's time, which reminders use. In a test, it follows [`TestEntities::advance`](crate::TestEntities::advance).
+    pub fn now(&self) -> SystemTime {
+        system_time(self.invocation.entities.node.now_ms())
+    }
+
+    /// The id of the message. It stays the same when the message is resent, when a post or a dead letter is retried, and
+    /// when an [idempotency key](EntityRef::idempotency_key) is repeated. `None` for a reminder.
     pub fn message_id(&self) -> Option<MessageId> {
         self.invocation.run.message_id()
     }
@@ -119,18 +137,36 @@ impl<E: Durable> Context<E> {
     /// Sends a message that is stored together with this handler's change: either both take effect, or neither. The
     /// receiver handles it once, after the earlier posts of this entity, and without a deadline.
     ///
-    /// If its handler panics or times out, it is [retried](Durable::POST_RETRY_TIMEOUT), and at last becomes a
-    /// [dead letter](crate::DeadLetter). Its answer is dropped. An `Err` is logged and counted, and is final unless the
-    /// handler calls [`retry_post`](Context::retry_post).
+    /// If its handler returns `Err`, panics or times out, the handler's changes are undone and the post is
+    /// [retried](Durable::POST_RETRY_TIMEOUT). At last it becomes a [dead letter](crate::DeadLetter). Any other answer is
+    /// dropped; [`prepare_post`](Context::prepare_post) can ask for it.
     ///
     /// # Errors
-    /// Nothing is posted if the message has more than 256 KiB, if this handler's posts would have more than 512 KiB, while
+    /// Nothing is posted if the message has more than 256 KiB, if this handler's posts would have more than 512 KiB, or while
     /// the cluster has a million undelivered posts and dead letters.
     pub fn post<T: Durable + Accepts<M>, M: Serialize>(
         &mut self,
         receiver: &EntityRef<T>,
         message: M,
     ) -> Result<(), EntityError> {
+        self.prepare_post(receiver, message).send()
+    }
+
+    /// Begins a [post](Context::post) with options: a limit on its retries, or a report of its outcome.
+    pub fn prepare_post<T: Durable + Accepts<M>, M: Serialize>(
+        &mut self,
+        receiver: &EntityRef<T>,
+        message: M,
+    ) -> PostBuilder<'_, E, M, T::Reply> {
+        let post = self.encode_post(receiver, &message);
+        PostBuilder::new(self, post)
+    }
+
+    fn encode_post<T: Durable + Accepts<M>, M: Serialize>(
+        &self,
+        receiver: &EntityRef<T>,
+        message: &M,
+    ) -> Result<PreparedPost, EntityError> {
         let node = &self.invocation.entities.node;
         let type_index = node.type_index(T::definition())?;
         if !T::definition().is_durable() || self.invocation.run.persistence().is_none() {
@@ -138,19 +174,12 @@ impl<E: Durable> Context<E> {
         }
         node.session.check_mail()?;
         check_length("the key", receiver.key(), KEY_BYTES_MAX)?;
-        let payload = T::encode_message(&message).map_err(EntityError::Message)?;
-        let payload_bytes = payload.len();
-        let content = Content::Message { name: T::MESSAGE.to_owned(), payload };
-        let post = MailChange::Post(node.entity_id(type_index, receiver.key().into()), content);
-        let post_bytes = self.invocation.post_bytes + post.bytes(0);
-        if payload_bytes > POST_BYTES_MAX || post_bytes > MAIL_BYTES_MAX {
-            return Err(EntityError::Message(format!(
-                "a post has at most {POST_BYTES_MAX} bytes, and those between two commits {MAIL_BYTES_MAX} together"
-            )));
-        }
-        self.invocation.post_bytes = post_bytes;
-        self.invocation.posts.push(post);
-        Ok(())
+        Ok(PreparedPost {
+            receiver: node.entity_id(type_index, receiver.key().into()),
+            version: T::VERSION,
+            name: T::MESSAGE,
+            message: T::encode_message(message).map_err(EntityError::Message)?,
+        })
     }
 
     /// Lets the post that is being handled fail as after a panic, once the handler returns: its changes are undone, and
@@ -162,6 +191,17 @@ impl<E: Durable> Context<E> {
         self.invocation.run.request_retry(&reason.to_string())
     }
 
+    /// Fails the message once the handler returns. The handler's changes, posts and reminders since its last
+    /// [commit](Context::commit) are undone, and its answer is dropped.
+    ///
+    /// A call fails with [`EntityError::Failed`], and its idempotency key stays unused. A post is not retried: the
+    /// failure is [reported](PostBuilder::report_outcome) if its sender has asked for that, and is otherwise a dead
+    /// letter. A reminder is repeated, as after a panic. After a commit, the error is [`EntityError::Interrupted`]. An
+    /// entity that is registered as volatile has nothing to go back to, and starts again from its default.
+    pub fn fail(&mut self, reason: impl Display) {
+        self.invocation.run.refuse(Refusal::Fail, &reason.to_string());
+    }
+
     /// Stores the entity as it is now, with its reminders and posts, and waits until that and all its earlier changes
     /// are on the disks of a quorum. So an effect after `context.commit(self).await` never outlasts the state behind it.
     ///
@@ -170,13 +210,17 @@ impl<E: Durable> Context<E> {
     /// handler of a [post](Context::post).
     ///
     /// # Errors
-    /// If the state is too large or cannot be encoded. Nothing is stored then.
+    /// If the state is too large or cannot be encoded, or after [`fail`](Context::fail). Nothing is stored then.
     pub fn commit(&mut self, entity: &E) -> impl Future<Output = Result<(), EntityError>> + Send + use<'_, E> {
         // The future must not hold the entity, which need not be `Sync`.
         let encoded = codec::encode_checked(entity, &self.invocation.encoded);
         async move {
             let run = Arc::clone(&self.invocation.run);
             let volatile = || EntityError::Invalid("a volatile type has nothing to commit".to_owned());
+            if let Some((Refusal::Fail, reason)) = run.refusal.get() {
+                return Err(EntityError::Failed(reason.clone()));
+            }
+            self.invocation.check_features().await?;
             let change = self.invocation.take_change(Some(run.persistence().ok_or_else(volatile)?), |_, _| encoded)?;
             run.commit(change).await;
             Ok(())
@@ -189,7 +233,19 @@ impl<E: Durable> Context<E> {
     /// # Errors
     /// If the name has more than 255 bytes, or the entity has 256 other reminders.
     pub fn remind_after(&mut self, name: &str, delay: Duration) -> Result<(), EntityError> {
-        self.set_reminder(name, delay, None)
+        self.set_reminder(name, self.now_ms().saturating_add(millis(delay)), None)
+    }
+
+    /// As [`remind_after`](Context::remind_after), at a time of the [cluster's clock](Context::now). A time in the past
+    /// is due at once.
+    ///
+    /// # Errors
+    /// As `remind_after`.
+    pub fn remind_at(&mut self, name: &str, time: SystemTime) -> Result<(), EntityError> {
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        // Rounding down would let the handler see an earlier `now`.
+        let due_ms = millis(since_epoch.saturating_add(Duration::from_nanos(999_999)));
+        self.set_reminder(name, due_ms.max(self.now_ms()), None)
     }
 
     /// As [`remind_after`](Context::remind_after), but repeats until it is cancelled. Missed periods are skipped.
@@ -200,7 +256,7 @@ impl<E: Durable> Context<E> {
         if period < PERIOD_MIN {
             return Err(EntityError::Invalid(format!("the period of a reminder must be at least {PERIOD_MIN:?}")));
         }
-        self.set_reminder(name, period, NonZeroU64::new(millis(period)))
+        self.set_reminder(name, self.now_ms().saturating_add(millis(period)), NonZeroU64::new(millis(period)))
     }
 
     /// Cancels a reminder, and returns whether there was one.
@@ -215,13 +271,16 @@ impl<E: Durable> Context<E> {
         self.invocation.is_deleted = true;
     }
 
-    fn set_reminder(&mut self, name: &str, delay: Duration, period_ms: Option<NonZeroU64>) -> Result<(), EntityError> {
+    fn now_ms(&self) -> u64 {
+        self.invocation.entities.node.now_ms()
+    }
+
+    fn set_reminder(&mut self, name: &str, due_ms: u64, period_ms: Option<NonZeroU64>) -> Result<(), EntityError> {
         check_length("the name of the reminder", name, NAME_BYTES_MAX)?;
         if !self.cancel_reminder(name) && self.invocation.reminders.len() >= REMINDERS_MAX {
             return Err(EntityError::Invalid(format!("an entity has at most {REMINDERS_MAX} reminders")));
         }
-        let due_ms = self.invocation.entities.node.now_ms().saturating_add(millis(delay));
-        self.invocation.reminders.push(Reminder { name: name.to_owned(), due_ms, period_ms });
+        self.invocation.reminders.push(Reminder::new(name.to_owned(), due_ms, period_ms));
         Ok(())
     }
 }

@@ -3,12 +3,12 @@
 use std::error::Error;
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
 use crate::context::Context;
+use crate::envelope::EncodedMessage;
 use crate::registry::EntityType;
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -25,17 +25,23 @@ pub trait Entity: Default + Send + 'static {
     /// The time after which a handler is cancelled at its next `await`, and fails with
     /// [`EntityError::TimedOut`](crate::EntityError::TimedOut). Without a limit, a stuck handler is only logged.
     const HANDLER_TIMEOUT: Option<Duration> = None;
+    /// The largest number of handlers of this type that run at a time on each node. A handler does not count while it
+    /// waits for an entity. The wait for a turn does not count toward [`HANDLER_TIMEOUT`](Entity::HANDLER_TIMEOUT).
+    const CONCURRENCY_MAX: Option<usize> = None;
 }
 
 /// An entity whose serialized fields are stored. An answer leaves only once a quorum of the voters has the state behind
 /// it on disk.
 pub trait Durable: Entity + Serialize + DeserializeOwned {
-    /// The version of the stored state, from 1. Raise it when fields change their type or meaning, and for a new message.
-    /// Within a version, a program keeps the fields that it does not know.
+    /// The version of the stored state, from 1. Raise it when fields change their type or meaning, for a new message or
+    /// enum variant, and when a message gains or loses a field. Within a version, a program keeps the fields of a state that
+    /// it does not know.
     const VERSION: u32 = 1;
-    /// The time for which a post to this type is retried after its handler has panicked, has timed out, or has
-    /// [asked for that](Context::retry_post). It then becomes a [dead letter](crate::DeadLetter); with zero, at once.
+    /// The time for which a post to this type is retried after its handler has returned `Err`, has panicked, has timed
+    /// out, has overfilled the state, or has [asked for that](Context::retry_post). It then becomes a [dead letter](crate::DeadLetter); with zero, at once.
     const POST_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+    /// The time for which an [idempotency key](crate::EntityRef::idempotency_key) is kept after its message was applied.
+    const IDEMPOTENCY_KEY_TTL: Duration = Duration::from_hours(24);
 
     /// Converts the state of an earlier [version](Durable::VERSION). By default, it is decoded as the current type,
     /// which suffices for new fields with `#[serde(default)]`.
@@ -48,7 +54,7 @@ pub trait Durable: Entity + Serialize + DeserializeOwned {
     }
 
     /// Handles a due [reminder](Context::remind_after). If it panics, it is repeated after 10 seconds, or after its
-    /// period if that is shorter.
+    /// period if that is shorter. A periodic reminder keeps its schedule.
     fn remind(&mut self, name: &str, context: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = (name, context);
         async {}
@@ -84,7 +90,7 @@ pub trait Accepts<M>: Handler<M> + Registered {
 
     /// Encodes a message, and refuses one that the entity would read as another.
     #[doc(hidden)]
-    fn encode_message(message: &M) -> Result<Bytes, String>
+    fn encode_message(message: &M) -> Result<EncodedMessage, String>
     where
         M: Serialize;
 }
@@ -141,12 +147,12 @@ macro_rules! entity {
 
                 fn encode_message(
                     message: &$message,
-                ) -> ::core::result::Result<$crate::embed::Bytes, ::std::string::String>
+                ) -> ::core::result::Result<$crate::embed::EncodedMessage, ::std::string::String>
                 where
                     // The lifetime defers the bound, which a message that this program never sends may lack.
                     for<'deferred> $message: $crate::embed::Serialize,
                 {
-                    $crate::embed::encode_checked(message, &[])
+                    $crate::embed::encode_message(message)
                 }
             })+
 

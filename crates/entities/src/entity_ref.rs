@@ -1,5 +1,6 @@
-//! The address of an entity: [`EntityRef`].
+//! The address of an entity: [`EntityRef`], and [`Idempotent`] for its calls with an idempotency key.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
@@ -7,14 +8,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
+use starling_codec::MessageDigest;
 use tokio::sync::oneshot;
 
-use crate::codec;
-use crate::entity::{Accepts, Registered};
+use crate::clock::millis;
+use crate::entity::{Accepts, Durable, Registered};
+use crate::envelope::{Delivery, EncodedMessage};
 use crate::error::EntityError;
-use crate::node::Entities;
+use crate::ids::{KEY_BYTES_MAX, MessageId, check_length};
+use crate::node::{Entities, EntityNode};
 use crate::router::tells::TellFailures;
 use crate::router::{self, Completion, NewCall};
+use crate::{codec, idempotency};
 
 /// The deadline of a call, unless the address has another.
 pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
@@ -62,28 +68,38 @@ impl<E: Registered> EntityRef<E> {
     where
         E: Accepts<M>,
     {
-        let (node, call) = (Arc::clone(&self.entities.node), self.prepare(&message));
-        async move {
-            let call = call?;
-            let (reply, answer) = oneshot::channel();
-            let (type_index, key) = (call.type_index, Arc::clone(&call.key));
-            let sequence = router::submit(&node, call, Completion::Reply(reply)).await?;
-            let _wait = router::cycles::register_wait(&node, type_index, key, sequence);
-            let payload = answer.await.map_err(|_| EntityError::Closed)?.map_err(|error| *error)?;
-            codec::decode(&payload).map_err(EntityError::Reply)
-        }
+        let encoded = encode::<E, M>(&message);
+        let call = encoded.and_then(|encoded| self.prepare(E::MESSAGE.into(), encoded, None, Delivery::Send));
+        send(Arc::clone(&self.entities.node), call)
+    }
+
+    /// Prepares a call that the entity applies once for this key, however often it is sent. A repeat returns the stored
+    /// answer without running the handler, from any node and after any failure.
+    ///
+    /// The key has 1 to 1,024 bytes, belongs to this entity, and expires after
+    /// [`IDEMPOTENCY_KEY_TTL`](Durable::IDEMPOTENCY_KEY_TTL).
+    pub fn idempotency_key(&self, key: impl Into<String>) -> Idempotent<E>
+    where
+        E: Durable,
+    {
+        Idempotent { entity: self.clone(), key: key.into() }
     }
 
     /// Queues a message without waiting for its answer. It waits only while 1,024 messages from this node to the entity
-    /// are unanswered. The change is durable once [`flush`](EntityRef::flush) has succeeded.
+    /// are unanswered. A queued message does not expire while the entity keeps handling messages: its deadline counts from
+    /// the entity's last progress. The change is durable once [`flush`](EntityRef::flush) has succeeded.
     ///
     /// # Errors
-    /// If the message was not queued. `flush` reports later failures.
+    /// If the message was not queued, for example with [`EntityError::Cycle`] if the entity waits for the calling handler.
+    /// `flush` reports later failures.
     pub fn tell<M: Serialize>(&self, message: M) -> impl Future<Output = Result<(), EntityError>> + Send + use<E, M>
     where
         E: Accepts<M>,
     {
-        let (node, call, failures) = (Arc::clone(&self.entities.node), self.prepare(&message), self.tell_failures());
+        let delivery = Delivery::Tell { timeout_ms: millis(self.timeout) as u32 };
+        let call =
+            encode::<E, M>(&message).and_then(|encoded| self.prepare(E::MESSAGE.into(), encoded, None, delivery));
+        let (node, failures) = (Arc::clone(&self.entities.node), self.tell_failures());
         async move {
             router::submit(&node, call?, Completion::Tell { failures: failures?, flushes: Vec::new() }).await.map(drop)
         }
@@ -93,7 +109,8 @@ impl<E: Registered> EntityRef<E> {
     ///
     /// # Errors
     /// [`EntityError::Undelivered`] if a tell of this address has failed since its last `flush`, or one of a dropped
-    /// address that nobody has flushed. A clone is an address of its own.
+    /// address that nobody has flushed. A clone is an address of its own. [`EntityError::Cycle`] if the entity waits for the
+    /// calling handler; the tells then stay queued.
     pub async fn flush(&self) -> Result<(), EntityError> {
         self.tell_failures()?.flush().await
     }
@@ -105,18 +122,85 @@ impl<E: Registered> EntityRef<E> {
         Ok(Arc::clone(self.tell_failures.get_or_init(create)))
     }
 
-    fn prepare<M: Serialize>(&self, message: &M) -> Result<NewCall, EntityError>
-    where
-        E: Accepts<M>,
-    {
+    fn prepare(
+        &self,
+        name: Cow<'static, str>,
+        message: EncodedMessage,
+        id: Option<MessageId>,
+        delivery: Delivery,
+    ) -> Result<NewCall, EntityError> {
+        let payload = message.seal(E::definition().version(), id, delivery);
         Ok(NewCall {
             type_index: self.entities.node.type_index(E::definition())?,
             key: Arc::clone(&self.key),
-            message: E::MESSAGE,
-            payload: E::encode_message(message).and_then(codec::check_message_size).map_err(EntityError::Message)?,
+            message: name,
+            payload: codec::check_message_size(payload).map_err(EntityError::Message)?,
             timeout: self.timeout,
         })
     }
+}
+
+/// An entity's address with an [idempotency key](EntityRef::idempotency_key).
+#[must_use = "nothing is sent until `send` is called"]
+pub struct Idempotent<E> {
+    entity: EntityRef<E>,
+    key: String,
+}
+
+impl<E: Durable + Registered> Idempotent<E> {
+    /// As [`EntityRef::send`]. It is safe to repeat after any error.
+    ///
+    /// # Errors
+    /// [`EntityError::IdempotencyKeyReused`] if the entity has applied a different message with this key, and
+    /// [`EntityError::IdempotencyKeysFull`] if there is no room for a new key.
+    pub fn send<M: Serialize>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<E::Reply, EntityError>> + Send + use<E, M>
+    where
+        E: Accepts<M>,
+    {
+        let call = encode::<E, M>(&message).and_then(|encoded| self.prepare(E::MESSAGE, encoded));
+        send(Arc::clone(&self.entity.entities.node), call)
+    }
+
+    fn prepare(&self, name: &str, message: EncodedMessage) -> Result<NewCall, EntityError> {
+        if !E::definition().is_durable() {
+            return Err(EntityError::Invalid(
+                "only a type that is registered as durable has idempotency keys".to_owned(),
+            ));
+        }
+        if self.key.is_empty() {
+            return Err(EntityError::Invalid("the idempotency key is empty".to_owned()));
+        }
+        check_length("the idempotency key", &self.key, KEY_BYTES_MAX)?;
+        let id = idempotency::key_id(E::NAME, self.entity.key(), &self.key);
+        let delivery = Delivery::Keyed(MessageDigest::of(name, &message.cbor, &message.defaults));
+        self.entity.prepare([name, idempotency::NAME_SUFFIX].concat().into(), message, Some(id), delivery)
+    }
+}
+
+impl<E: Registered> fmt::Debug for Idempotent<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Idempotent").field("entity", &self.entity).field("key", &self.key).finish()
+    }
+}
+
+fn encode<E: Accepts<M>, M: Serialize>(message: &M) -> Result<EncodedMessage, EntityError> {
+    E::encode_message(message).map_err(EntityError::Message)
+}
+
+async fn send<R: DeserializeOwned>(
+    node: Arc<EntityNode>,
+    call: Result<NewCall, EntityError>,
+) -> Result<R, EntityError> {
+    let call = call?;
+    let (reply, answer) = oneshot::channel();
+    let (type_index, key) = (call.type_index, Arc::clone(&call.key));
+    let sequence = router::submit(&node, call, Completion::Reply(reply)).await?;
+    let _wait = router::cycles::register_call(&node, type_index, key, sequence);
+    let payload = answer.await.map_err(|_| EntityError::Closed)?.map_err(|error| *error)?;
+    codec::decode(&payload).map_err(EntityError::Reply)
 }
 
 impl<E> Clone for EntityRef<E> {

@@ -29,6 +29,10 @@ pub trait Environment: Send + Sync + 'static {
         let error = crate::AdminError::Unavailable("only the entities of a node can be backed up".to_owned());
         Box::pin(std::future::ready(Err(error)))
     }
+    /// Fails unless all nodes of the cluster speak protocol 16. The error tells the user that `feature` needs that.
+    fn check_every_node_speaks_protocol_16(&self, _feature: &'static str) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// What the network knows about a node that has no session with the leader.
     fn presence(&self, _node: NodeId) -> Presence {
         Presence::Ended

@@ -21,8 +21,11 @@ pub enum EntityError {
     /// The cluster cannot run such entities, for the reason given.
     #[error("the cluster refuses this entity: {0}")]
     Unsupported(String),
-    /// Too many messages wait for this entity, or for all entities of a node. Retry later.
-    #[error("the mailbox is full: the entity is stuck, or slower than its senders")]
+    /// Too many messages wait for this entity or for all entities of a node, or the call has waited for so long that its
+    /// handler would miss the deadline. Retry later.
+    #[error(
+        "the message was refused: its entity is overloaded or stuck, or the cluster has too many undelivered posts"
+    )]
     Full,
     /// The leader's disk is full. Retry once it has free space.
     #[error("the leader's disk is full; try again once it has free space: {0}")]
@@ -51,8 +54,9 @@ pub enum EntityError {
     /// The entity has a stored state that cannot be loaded. That state stays as it is.
     #[error("the stored state cannot be loaded: {0}")]
     Load(String),
-    /// The handlers of these entities wait for each other. This call was withdrawn.
-    #[error("a cycle of calls: {}; use `tell` for one of them", .0.join(" -> "))]
+    /// The handlers of these entities wait for each other. This `send` was withdrawn, this `tell` was not accepted, or
+    /// this `flush` has stopped waiting.
+    #[error("a cycle of calls: {}; use `Context::post` for one of them", .0.join(" -> "))]
     Cycle(Vec<String>),
     /// The message was resent after a failure, and its first outcome is unknown. It was applied at most once.
     #[error("the message may have been applied; when it was resent: {0}")]
@@ -76,6 +80,15 @@ pub enum EntityError {
     /// The handler has [committed](crate::Context::commit) a change, which **was applied**, and has not finished.
     #[error("the handler committed a change, and did not finish: {0}")]
     Interrupted(String),
+    /// The handler has called [`Context::fail`](crate::Context::fail) with this reason. Its changes were undone.
+    #[error("the handler has failed: {0}")]
+    Failed(String),
+    /// The entity has already applied a different message with this [idempotency key](crate::EntityRef::idempotency_key).
+    #[error("the idempotency key was already used for a different message")]
+    IdempotencyKeyReused,
+    /// The idempotency key is new, and the stored keys have reached their [limit](crate::Entities::set_idempotency_limit).
+    #[error("the stored idempotency keys have reached their limit of {max} bytes: wait until some expire, or raise it")]
+    IdempotencyKeysFull { max: u64 },
 }
 
 impl EntityError {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use starling_testing::fuzzing::{decoder, encode_all, generate_encoded, generate_values, round_trip, sequence};
 
 use crate::admin::wire::{AdminRequest, AdminResponse};
+use crate::envelope::Envelope;
 use crate::ids::{Epoch, MessageId};
 use crate::mail::parse_inbox_key;
 use crate::record::{Record, due_key, parse_due_key};
@@ -54,6 +55,7 @@ decoder!(rows, "nodes", {
 fn rows(bytes: &[u8]) {
     parse_due_key(bytes);
     parse_inbox_key(bytes);
+    Envelope::open(bytes);
     let Ok(mut record) = Record::decode(bytes) else { return };
     let id = MessageId { sender: 1, sequence: u64::MAX };
     record.receipts.insert(id, 1, 1, Ok(Bytes::new()));

@@ -4,8 +4,9 @@ use starling_core::wire::PROTOCOL_VERSION;
 use starling_testing::layouts::{assert_layouts, layout_of};
 
 use crate::admin::wire::{AdminRequest, AdminResponse, Refusal};
+use crate::coordinator::feeds::Feed;
 use crate::coordinator::versions::TypeVersions;
-use crate::{mail, record, suspicions, wire};
+use crate::{envelope, idempotency, mail, record, suspicions, wire};
 
 #[test]
 fn messages_keep_their_layouts() {
@@ -18,6 +19,7 @@ fn messages_keep_their_layouts() {
         layout_of::<record::Additions>(),
         layout_of::<(suspicions::Suspicions, mail::MailCounts, TypeVersions)>(),
         layout_of::<(AdminRequest, AdminResponse, Refusal)>(),
+        layout_of::<(envelope::Envelope, record::Unfinished, idempotency::StoredKey, Feed)>(),
     ];
     assert_layouts("entities", PROTOCOL_VERSION, layouts);
 }

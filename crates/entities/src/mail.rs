@@ -14,9 +14,10 @@ use std::num::NonZeroU64;
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::idempotency::StoredKey;
 use crate::ids::{EntityId, Epoch, MessageId};
 
-/// The largest size of a post's message, and of a message that a dead letter keeps.
+/// The largest size of a post's message, of a reported answer, and of a call that a dead letter keeps.
 pub(crate) const POST_BYTES_MAX: usize = 256 * 1024;
 /// The size of an entity's uncommitted mail at which it waits, and the most that one handler may add.
 pub(crate) const MAIL_BYTES_MAX: usize = 512 * 1024;
@@ -42,7 +43,8 @@ pub(crate) enum Content {
         name: String,
         period_ms: Option<NonZeroU64>,
     },
-    /// A message that cannot be retried: it is too large to keep, or its handler has committed a change.
+    /// A message that cannot be retried: it is too large to keep, its handler has committed a change, or its sender was
+    /// told that it has failed.
     Discarded {
         name: String,
     },
@@ -83,13 +85,15 @@ pub(crate) struct MailCounts {
     pub(crate) dead_letters: u64,
 }
 
-/// A change of inboxes or dead letters, which is committed with an entity's record.
+/// A change of inboxes, dead letters or idempotency keys, which is committed with an entity's record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MailChange {
     Post(EntityId, Content),
     /// The entity has handled this post of its inbox.
     Consume(MessageId),
     SetAside(StoredDeadLetter),
+    /// The entity has applied the message of the idempotency key with this id. Needs protocol 16.
+    StoreKey(MessageId, StoredKey),
 }
 
 impl Post {
@@ -124,6 +128,7 @@ impl MailChange {
                 MailChange::Post(entity, content) => bytes_of(entity) + content.bytes(),
                 MailChange::Consume(_) => own_bytes,
                 MailChange::SetAside(letter) => bytes_of(&letter.entity) + letter.content.bytes() + letter.reason.len(),
+                MailChange::StoreKey(_, key) => key.bytes(),
             }
     }
 }
@@ -146,7 +151,7 @@ pub(crate) fn dead_letter_key(id: MessageId) -> Bytes {
     with_id(DEAD_LETTERS.0.to_vec(), id)
 }
 
-fn with_id(mut bytes: Vec<u8>, id: MessageId) -> Bytes {
+pub(crate) fn with_id(mut bytes: Vec<u8>, id: MessageId) -> Bytes {
     bytes.put_u64(id.sender);
     bytes.put_u64(id.sequence);
     bytes.into()

@@ -1,6 +1,7 @@
 //! The entities of one node: [`Entities`] for the program, and [`EntityService`] for the node that runs them.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -10,18 +11,20 @@ use starling_context::NodeResources;
 use starling_core::ids::NodeId;
 use starling_core::protocol::EntityOverview;
 use starling_quorum::Quorum;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::EntityAdmin;
+use crate::admin::feeds::ChangeFeed;
+use crate::admin::scan::Scan;
+use crate::admin::{AdminError, Backlog, EntityAdmin};
 use crate::clock::{ClockSkew, ClusterClock};
-use crate::coordinator::Coordinators;
-use crate::entity::Registered;
+use crate::coordinator::{Coordinator, Coordinators};
+use crate::entity::{Durable, Registered};
 use crate::entity_ref::EntityRef;
 use crate::environment::{Connection, Environment, Presence};
 use crate::error::EntityError;
 use crate::host::{self, Host};
 use crate::ids::EntityId;
+use crate::metrics::NodeTypeMetrics;
 use crate::registry::EntityType;
 use crate::roster::Process;
 use crate::router::{self, Router};
@@ -29,9 +32,8 @@ use crate::session::{self, Session};
 use crate::suspicions::Fate;
 use crate::topics::{Topic, Topics};
 
-/// The longest time for each of the two steps of leaving: the node's own calls, and the handover of its shards.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-const LEAVE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The default of [`ServiceConfig::drain_timeout`].
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node's handle on the entities and topics of its cluster. Clones are cheap, and do not keep the node running.
 #[derive(Clone)]
@@ -69,6 +71,25 @@ impl Entities {
         *self.node.host.limits.lock() = (active_max, bytes_max);
     }
 
+    /// Sets the total size of the cluster's [idempotency keys](EntityRef::idempotency_key), with their answers, at which
+    /// the entities on this node refuse new keys. The default is 1 GiB. Set the same limit on all nodes.
+    pub fn set_idempotency_limit(&self, bytes_max: u64) {
+        self.node.host.key_bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    /// The keys and states of all entities of type `E`. See [`EntityAdmin::scan`].
+    pub fn scan<E: Durable>(&self) -> Scan<E> {
+        self.admin().scan()
+    }
+
+    /// Opens the change feed of type `E` with this name. See [`EntityAdmin::changes`].
+    ///
+    /// # Errors
+    /// As `EntityAdmin::changes`.
+    pub async fn changes<E: Durable>(&self, name: &str) -> Result<ChangeFeed<E>, AdminError> {
+        self.admin().changes(name).await
+    }
+
     /// The entities that this node hosts now.
     pub fn stats(&self) -> EntityStats {
         self.node.host.stats()
@@ -92,6 +113,17 @@ impl Entities {
     /// Returns whether the caller is the handler of an entity.
     pub fn is_called_by_handler() -> bool {
         router::cycles::CURRENT_ENTITY.try_with(|_| ()).is_ok()
+    }
+
+    /// What this node has measured for each type.
+    pub fn node_metrics(&self) -> Vec<NodeTypeMetrics> {
+        let EntityNode { types, host, router, .. } = &*self.node;
+        let metrics = |(type_index, definition): (usize, &&EntityType)| NodeTypeMetrics {
+            type_name: definition.name,
+            queued_calls: host.queued_calls(type_index),
+            latency: router.latencies[type_index].read(),
+        };
+        types.iter().enumerate().map(metrics).collect()
     }
 
     /// The nodes whose clocks differ from the cluster's time.
@@ -189,12 +221,21 @@ pub struct ServiceConfig {
     pub is_fencing: bool,
     /// The application's values for handlers.
     pub resources: NodeResources,
+    /// The time that running handlers get before a planned move of their shard.
+    pub drain_timeout: Duration,
 }
 
 impl ServiceConfig {
     /// The settings of a host that never leads.
     pub fn new(types: Vec<&'static EntityType>) -> ServiceConfig {
-        ServiceConfig { types, is_host: true, quorum: None, is_fencing: true, resources: NodeResources::default() }
+        ServiceConfig {
+            types,
+            is_host: true,
+            quorum: None,
+            is_fencing: true,
+            resources: NodeResources::default(),
+            drain_timeout: DRAIN_TIMEOUT,
+        }
     }
 }
 
@@ -215,14 +256,14 @@ impl EntityService {
 
     /// Creates the service. It runs no handler before [`start_hosting`](EntityService::start_hosting).
     pub fn new(environment: Box<dyn Environment>, config: ServiceConfig) -> EntityService {
-        let ServiceConfig { types: all_types, is_host, quorum, is_fencing, resources } = config;
+        let ServiceConfig { types: all_types, is_host, quorum, is_fencing, resources, drain_timeout } = config;
         let is_unique = |name| all_types.iter().filter(|other| other.name == name).count() == 1;
         let types: Vec<_> = all_types.iter().copied().filter(|definition| is_unique(definition.name)).collect();
         let node = Arc::new(EntityNode {
             environment,
             is_host,
             router: Router::new(types.len()),
-            host: Host::new(types.len()),
+            host: Host::new(&types, drain_timeout),
             session: Session::new(),
             clock: ClusterClock::default(),
             topics: Topics::default(),
@@ -285,53 +326,23 @@ impl EntityService {
 
     /// The report for operators. `None` unless this node leads, and has been asked about entities in its term.
     pub fn overview(&self) -> Option<EntityOverview> {
-        self.coordinators.as_ref()?.running()?.overview()
+        self.coordinator()?.overview()
+    }
+
+    /// The work that waits in the cluster. `None` in the same cases as [`overview`](EntityService::overview).
+    pub fn backlog(&self) -> Option<Backlog> {
+        self.coordinator()?.backlog()
+    }
+
+    /// The coordinator, if this node runs it.
+    pub(crate) fn coordinator(&self) -> Option<Arc<Coordinator>> {
+        self.coordinators.as_ref()?.running()
     }
 
     /// Sets aside the message of a [handler](crate::embed::polled_handler) whose thread has crashed, if it is one of this
     /// node. Returns when the process may die.
     pub async fn report_crash(&self, handler: u64, reason: &str) {
         self.entities.node.host.runs.end_crashed(handler, reason).await;
-    }
-
-    /// Waits for the answers to this node's calls, and hands its shards to other nodes. Without a leader, neither can
-    /// finish, so it does not wait.
-    pub async fn leave(&self) {
-        let node = &self.entities.node;
-        let wait_until = async |time_limit: Duration, is_done: fn(&EntityNode) -> bool| {
-            let done = async {
-                while !is_done(node) {
-                    sleep(LEAVE_POLL_INTERVAL).await;
-                }
-            };
-            if timeout(time_limit, done).await.is_err() {
-                tracing::warn!("the node leaves before all calls to entities have finished");
-            }
-        };
-        // A leader that has just stopped is about to have a successor.
-        wait_until(LEAVE_TIMEOUT, |node| node.router.is_idle() || !node.session.had_leader_within(LEAVE_TIMEOUT)).await;
-        node.session.leave();
-        let time_limit = node.host.drain_timeout.lock().unwrap_or(host::COMMITTED_DRAIN_TIMEOUT) + LEAVE_TIMEOUT;
-        let has_left = |node: &EntityNode| {
-            (node.host.stats().shards == 0 && node.router.is_sent()) || !node.session.is_connected()
-        };
-        wait_until(time_limit, has_left).await;
-    }
-
-    /// As [`leave`](EntityService::leave), and gives running handlers this time to finish.
-    #[doc(hidden)]
-    pub async fn leave_after_handlers(&self, time_limit: Duration) {
-        // No call waits for longer.
-        *self.entities.node.host.drain_timeout.lock() = Some(time_limit.min(crate::entity_ref::DEADLINE_MAX));
-        self.leave().await;
-    }
-
-    /// If this node leads, lets the running handlers of all hosts finish, and starts no others for a few seconds.
-    #[doc(hidden)]
-    pub async fn pause_before_new_leader(&self) {
-        if let Some(coordinator) = self.coordinators.as_ref().and_then(|coordinators| coordinators.running()) {
-            coordinator.pause().await;
-        }
     }
 
     /// Stops all tasks and entities. Calls then fail with [`EntityError::Closed`].

@@ -25,6 +25,7 @@ pub(crate) struct Outbox {
 struct OutboxState {
     frames: VecDeque<Vec<u8>>,
     bytes: usize,
+    is_connected: bool,
     is_closed: bool,
 }
 
@@ -71,6 +72,11 @@ impl Outbox {
         self.state.lock().is_closed
     }
 
+    /// Returns whether a connection takes its frames.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.state.lock().is_connected
+    }
+
     /// The number of queued bytes.
     pub(crate) fn backlog(&self) -> usize {
         self.state.lock().bytes
@@ -82,6 +88,7 @@ impl Outbox {
         mut sink: Pin<Box<dyn Sink<Bytes, Error = ()> + Send>>,
         receive: impl Future<Output = Option<()>>,
     ) {
+        self.state.lock().is_connected = true;
         let send = async {
             while let Some(frame) = self.next_frame().await
                 && sink.send(frame).await.is_ok()

@@ -80,6 +80,14 @@ impl Receipts {
         }
     }
 
+    /// Keeps the receipts of a sender whose tells have got a later deadline. Returns whether they have changed.
+    pub(crate) fn extend(&mut self, sender: u64, deadline_ms: u64) -> bool {
+        let is_outdated = |receipts: &&mut SenderReceipts| {
+            receipts.sender == sender && deadline_ms.saturating_sub(receipts.deadline_ms) > OUTCOME_RETENTION_MS / 2
+        };
+        self.senders.iter_mut().find(is_outdated).map(|receipts| receipts.deadline_ms = deadline_ms).is_some()
+    }
+
     /// Drops what no sender can ask for any more.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         self.senders.retain_mut(|receipts| {
@@ -109,7 +117,7 @@ impl SenderReceipts {
     }
 }
 
-fn size_of_outcome(outcome: &Outcome) -> usize {
+pub(crate) fn size_of_outcome(outcome: &Outcome) -> usize {
     16 + match outcome {
         Ok(answer) => answer.len(),
         Err(error) => postcard::experimental::serialized_size(error).unwrap_or(0),

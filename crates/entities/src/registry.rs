@@ -12,6 +12,7 @@ use crate::codec;
 use crate::context::{Context, Invocation};
 use crate::entity::{Accepts, Durable, Entity, StoredState};
 use crate::error::EntityError;
+use crate::idempotency;
 use crate::ids::NAME_BYTES_MAX;
 use crate::receipts::Outcome;
 
@@ -30,6 +31,7 @@ pub struct EntityType {
     pub(crate) name: &'static str,
     pub(crate) idle_timeout: Duration,
     pub(crate) handler_timeout: Option<Duration>,
+    pub(crate) concurrency_max: Option<usize>,
     pub(crate) create: fn() -> Instance,
     /// `None` for a volatile type.
     pub(crate) persistence: Option<Persistence>,
@@ -45,10 +47,12 @@ impl EntityType {
     /// Defines the type `E`.
     pub const fn of<E: Entity>(persistence: Option<Persistence>, handlers: &'static [HandlerDef]) -> EntityType {
         assert!(!E::NAME.is_empty() && E::NAME.len() <= NAME_BYTES_MAX, "the NAME of an entity has 1 to 255 bytes");
+        assert!(!matches!(E::CONCURRENCY_MAX, Some(0)), "the CONCURRENCY_MAX of an entity is at least 1");
         EntityType {
             name: E::NAME,
             idle_timeout: E::IDLE_TIMEOUT,
             handler_timeout: E::HANDLER_TIMEOUT,
+            concurrency_max: E::CONCURRENCY_MAX,
             create: || Box::new(E::default()),
             persistence,
             handlers,
@@ -70,6 +74,7 @@ impl EntityType {
     }
 
     pub(crate) fn handler(&self, message: &str) -> Result<&'static HandlerDef, EntityError> {
+        let message = message.strip_suffix(idempotency::NAME_SUFFIX).unwrap_or(message);
         let found = self.handlers.iter().find(|handler| handler.message == message);
         found.ok_or_else(|| EntityError::UnknownMessage {
             entity: self.name.to_owned(),
@@ -97,10 +102,10 @@ impl HandlerDef {
             message: E::MESSAGE,
             run: |instance, payload, invocation| {
                 Box::pin(async move {
-                    let message: M = codec::decode(payload).map_err(EntityError::Message)?;
+                    let message: M = invocation.run.decode_message(payload)?;
                     let mut context = Context::<E>::new(invocation);
                     let reply = downcast::<E>(instance).handle(message, &mut context).await;
-                    let outcome = codec::encode_message(&reply).map_err(|why| Box::new(EntityError::Reply(why)));
+                    let outcome = context.invocation.run.encode_answer(&reply);
                     Ok((outcome, context.invocation))
                 })
             },
@@ -112,6 +117,7 @@ impl HandlerDef {
 pub struct Persistence {
     pub(crate) version: u32,
     pub(crate) post_retry_timeout: Duration,
+    pub(crate) idempotency_key_ttl: Duration,
     /// Encodes a state that was just loaded or created.
     pub(crate) encode: fn(&mut Instance) -> Result<Bytes, String>,
     /// Encodes a state that will be stored, given its previous encoding. Refuses one that would load as another.
@@ -128,6 +134,7 @@ impl Persistence {
         Persistence {
             version: E::VERSION,
             post_retry_timeout: E::POST_RETRY_TIMEOUT,
+            idempotency_key_ttl: E::IDEMPOTENCY_KEY_TTL,
             encode: |instance| codec::encode(downcast::<E>(instance)),
             encode_checked: |instance, previous| codec::encode_checked(downcast::<E>(instance), previous),
             decode: |state| Ok(Box::new(decode_state::<E>(state)?)),
@@ -159,7 +166,7 @@ impl Persistence {
     }
 }
 
-fn decode_state<E: Durable>(state: StoredState<'_>) -> Result<E, String> {
+pub(crate) fn decode_state<E: Durable>(state: StoredState<'_>) -> Result<E, String> {
     let (stored, current) = (state.version, E::VERSION);
     match stored.cmp(&current) {
         std::cmp::Ordering::Equal => codec::decode(state.bytes)

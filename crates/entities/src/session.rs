@@ -18,13 +18,13 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clock::ClockSkew;
 use crate::environment::{ConnectError, Connection};
 use crate::error::EntityError;
+use crate::gate::{self, Gate};
+use crate::host::BatchAnswer;
 use crate::ids::{Epoch, SHARDS};
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::roster::Roster;
-use crate::wire::{
-    self, BatchDone, ClockReport, FromCoordinator, InboxPage, Join, Loan, MailState, ToCoordinator, TypeRoutes,
-};
+use crate::wire::{self, ClockReport, FoundKeys, FromCoordinator, Join, Loan, MailState, ToCoordinator, TypeRoutes};
 use crate::{host, router};
 
 /// The time from a ping for which the node may answer for volatile entities and publish.
@@ -44,6 +44,9 @@ pub(crate) struct Session {
     lease: watch::Sender<Instant>,
     /// The outbox of the current session.
     outbox: Mutex<Option<Arc<Outbox>>>,
+    /// The protocol of the current session.
+    protocol: Mutex<Option<u32>>,
+    pub(crate) gate: Gate,
     /// The end of the last session.
     ended_at: Mutex<Option<Instant>>,
     /// The reason why the last attempt to connect has failed.
@@ -63,6 +66,8 @@ impl Session {
         Session {
             lease: watch::Sender::new(Instant::now()),
             outbox: Mutex::default(),
+            protocol: Mutex::default(),
+            gate: Gate::default(),
             ended_at: Mutex::default(),
             problem: Mutex::default(),
             disk_full: Mutex::default(),
@@ -75,6 +80,11 @@ impl Session {
 
     pub(crate) fn is_connected(&self) -> bool {
         self.outbox.lock().is_some()
+    }
+
+    /// `None` between sessions.
+    pub(crate) fn protocol(&self) -> Option<u32> {
+        *self.protocol.lock()
     }
 
     pub(crate) fn has_lease(&self) -> bool {
@@ -168,6 +178,7 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     outbox.push(&ToCoordinator::Join(Join { types, claims: node.host.claims() }));
     outbox.push(&ToCoordinator::Process(node.router.sender));
     *session.outbox.lock() = Some(Arc::clone(&outbox));
+    *session.protocol.lock() = Some(connection.protocol);
     if session.is_leaving.load(Ordering::SeqCst) {
         outbox.push(&ToCoordinator::Leave);
     }
@@ -186,7 +197,9 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     outbox.serve(connection.sink, exchange).await;
     tracing::debug!("the session with the coordinator of entities has ended");
     *session.ended_at.lock() = Some(Instant::now());
+    *session.protocol.lock() = None;
     *session.outbox.lock() = None;
+    session.gate.reset();
     *session.disk_full.lock() = None;
     node.router.hold.release();
     session.clock_skews.lock().clear();
@@ -196,10 +209,16 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
 }
 
 async fn ping(node: &EntityNode, outbox: &Outbox, started: Instant) {
+    let mut reported_shards = Vec::new();
     for count in (0..PINGS_PER_REPORT).cycle() {
         outbox.push(&ToCoordinator::Ping { sent_us: started.elapsed().as_micros() as u64 });
         if node.is_host && count == 0 {
             outbox.push(&ToCoordinator::Loads(node.host.loads()));
+        }
+        let busy_shards = node.host.runs.busy_shards();
+        if busy_shards != reported_shards && node.session.protocol() >= Some(gate::PROTOCOL) {
+            outbox.push(&ToCoordinator::BusyShards(busy_shards.clone()));
+            reported_shards = busy_shards;
         }
         sleep(PING_INTERVAL).await;
     }
@@ -211,7 +230,7 @@ struct Receiver<'a> {
     outbox: &'a Outbox,
     /// The origin of the times in pings.
     started: Instant,
-    batches_done: mpsc::Sender<(BatchDone, Vec<InboxPage>)>,
+    batches_done: mpsc::Sender<BatchAnswer>,
     subscribed: Notify,
 }
 
@@ -222,6 +241,8 @@ impl Receiver<'_> {
         let (mut has_routes, mut has_filters) = (false, false);
         // The loans that the next routes assign.
         let mut loans = HashMap::new();
+        // The keys that belong to the next answer to a batch.
+        let mut found_keys = FoundKeys::default();
         loop {
             let frame = timeout(SILENCE_TIMEOUT, stream.next()).await.ok()??;
             let mut rest = &frame[..];
@@ -245,13 +266,18 @@ impl Receiver<'_> {
                             .lease
                             .send_replace(self.started.checked_add(Duration::from_micros(sent_us) + LEASE)?);
                     }
-                    FromCoordinator::BatchDone(done) => self.batches_done.try_send((done, Vec::new())).ok()?,
+                    FromCoordinator::FoundKeys(keys) => found_keys = keys,
+                    FromCoordinator::BatchDone(done) => {
+                        let keys = std::mem::take(&mut found_keys);
+                        self.batches_done.try_send(BatchAnswer { done, pages: Vec::new(), keys }).ok()?;
+                    }
                     FromCoordinator::MailBatchDone(..) => return None,
                     FromCoordinator::MailBatchDoneWithOrigins(done, mut pages, origins) => {
                         for ((_, post), origin) in pages.iter_mut().flat_map(|page| &mut page.posts).zip(origins) {
                             post.origin = origin;
                         }
-                        self.batches_done.try_send((done, pages)).ok()?;
+                        let keys = std::mem::take(&mut found_keys);
+                        self.batches_done.try_send(BatchAnswer { done, pages, keys }).ok()?;
                     }
                     FromCoordinator::Clock { ping_us, sent_us, now_ms, skews } => {
                         *node.session.clock_skews.lock() = skews;
@@ -263,6 +289,7 @@ impl Receiver<'_> {
                     FromCoordinator::HoldCalls(false) => node.router.hold.release(),
                     FromCoordinator::Mail(entity) => host::wake_for_mail(node, &entity),
                     FromCoordinator::MailState(state) => *node.session.mail.lock() = state,
+                    FromCoordinator::Verdict(feature, verdict) => node.session.gate.decide(feature, &verdict),
                     FromCoordinator::Subscribed => self.subscribed.notify_one(),
                     FromCoordinator::Wake { entity, now_ms } => host::wake(node, &entity, now_ms),
                 }

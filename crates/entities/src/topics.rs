@@ -57,7 +57,7 @@ impl<M: Serialize + DeserializeOwned> Topic<M> {
     /// # Errors
     /// If the message is too large, or the node has had no leader for 30 seconds.
     pub fn publish(&self, message: &M) -> impl Future<Output = Result<(), EntityError>> + Send + use<M> {
-        let (node, name, payload) = (Arc::clone(&self.node), Arc::clone(&self.name), codec::encode_message(message));
+        let (node, name, payload) = (Arc::clone(&self.node), Arc::clone(&self.name), codec::encode_bounded(message));
         async move { publish(&node, &name, payload.map_err(EntityError::Message)?).await }
     }
 

@@ -7,6 +7,7 @@ use starling_core::protocol::{EntityLoad, W3cContext};
 
 use crate::clock::ClockSkew;
 use crate::error::EntityError;
+use crate::gate::{Feature, Verdict};
 use crate::ids::{EntityId, Epoch, MessageId};
 use crate::mail::{MailChange, Origin, Post};
 use crate::receipts::Outcome;
@@ -81,6 +82,8 @@ pub(crate) enum ToRouter<'a> {
     Answer(#[serde(borrow)] RequestId<'a>, Outcome),
     /// This copy of a request was not handled. An earlier copy may have been.
     Rejection(RequestId<'a>, EntityError),
+    /// The entity makes progress, so the router's tells from this one on get new deadlines. Needs protocol 16.
+    Progress(RequestId<'a>),
 }
 
 /// Identifies the request to which a host responds.
@@ -121,8 +124,16 @@ pub(crate) enum ToCoordinator {
     Process(u64),
     Clock(ClockReport),
     Handover(Handover),
-    /// All calls that the node has sent before [`FromCoordinator::HoldCalls`] are answered.
+    /// All calls that the node has sent before [`FromCoordinator::HoldCalls`] are answered, and it runs no handler.
     CallsAnswered,
+    /// Asks whether the cluster can have a feature. This and the following variants need protocol 16.
+    Require(Feature),
+    /// A batch that also looks up the idempotency keys with these ids. [`FromCoordinator::FoundKeys`] precedes its answer.
+    KeyBatch(Batch, BatchMail, Vec<MessageId>),
+    /// The index of a type and a shard, for each shard that has a slow handler. It replaces the last report.
+    BusyShards(Vec<(u32, u8)>),
+    /// The node has started to drain this shard for a [`Handover`].
+    Draining(Fence),
 }
 
 /// The answer to [`FromCoordinator::Clock`].
@@ -267,8 +278,21 @@ pub(crate) enum FromCoordinator {
     Roster(Roster),
     /// The shard that the next routes give to the node in this epoch is borrowed.
     Loan(Epoch, Loan),
-    /// Whether the node should hold back the calls that no handler makes, since the leader is about to stop.
+    /// Whether the node should hold back posts, reminders and the calls that no handler makes, since the leader is about
+    /// to stop.
     HoldCalls(bool),
+    /// Answers [`ToCoordinator::Require`].
+    Verdict(Feature, Verdict),
+    FoundKeys(FoundKeys),
+}
+
+/// The idempotency keys that a batch has looked up.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct FoundKeys {
+    /// The rows of the first keys, or the reason why one cannot be read. The host repeats the other lookups.
+    pub(crate) rows: Vec<Result<Option<Bytes>, String>>,
+    /// The size of all keys of the cluster.
+    pub(crate) total_bytes: u64,
 }
 
 /// The owners of all shards of a type.

@@ -92,7 +92,7 @@ async fn count_dead_letters(entities: &TestEntities) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn a_post_outlasts_an_outage_and_only_its_sender_waits() {
-    for reaction in [Reaction::Panic, Reaction::Hang, Reaction::AskForRetry] {
+    for reaction in [Reaction::Panic, Reaction::Hang, Reaction::AskForRetry, Reaction::ReturnError] {
         let entities = start_outage().await;
         post(&entities, "ada", [1], reaction).await;
         post(&entities, "ada", 2..70, Reaction::Succeed).await;
@@ -123,14 +123,34 @@ async fn refused_posts_are_dead_letters_after_one_minute_in_all_and_are_retried_
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_and_a_failure_after_a_commit_are_final_and_counted() {
+async fn a_failure_after_a_commit_is_final_and_counted() {
     let entities = start_outage().await;
-    post(&entities, "ada", [1], Reaction::ReturnError).await;
     post(&entities, "ada", [2], Reaction::CommitAndPanic).await;
     sleep(Duration::from_secs(2)).await;
     let letters = entities.admin().retry_all(None).await.unwrap();
-    assert_eq!((letters.retried, letters.skipped, charged(&entities).await), (0, 1, vec![1, 2]));
-    assert_eq!(entities.admin().overview().await.unwrap().types[0].hosts[0].load.unwrap().failed, 2);
+    assert_eq!((letters.retried, letters.skipped, charged(&entities).await), (0, 1, vec![2]));
+    assert_eq!(entities.admin().overview().await.unwrap().types[0].hosts[0].load.unwrap().failed, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_call_is_an_ordinary_answer() {
+    let entities = start_outage().await;
+    let answer = entities.entity::<Till>("main").send(Charge(1, Reaction::ReturnError)).await;
+    assert_eq!((answer, charged(&entities).await), (Ok(Err("declined".to_owned())), vec![1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_has_the_age_of_the_oldest_post() {
+    let entities = start_outage().await;
+    post(&entities, "ada", [1], Reaction::ReturnError).await;
+    sleep(Duration::from_secs(10)).await;
+    post(&entities, "bob", [2], Reaction::ReturnError).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(entities.admin().backlog().await.unwrap().oldest_post.as_secs_f64().round(), 12.0);
+    let entities = entities.with_resource(Outage(false));
+    entities.settle().await;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(entities.admin().backlog().await.unwrap().oldest_post, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]

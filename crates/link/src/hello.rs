@@ -7,7 +7,7 @@ use starling_core::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Term, WorkerI
 use starling_core::protocol::{BuildInfo, V16};
 use starling_core::wire::{KindInfo, WorkerInfo};
 use starling_remote::Actors;
-use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
+use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError, PREVIOUS_RELEASE};
 
 /// The first message on a link. It names the link's purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,6 +173,15 @@ impl Hello {
     /// Fails if the node that has opened a link with this message may not do so.
     pub fn check_opener(&self, link: &Link) -> Result<(), LinkRefusal> {
         let terms = self.terms();
+        // The mesh refuses outdated nodes, but a little later than this. It admits outdated clients, which would misread
+        // the rows of entities, and write backups that claim an earlier format.
+        let is_about_entities = matches!(self, Hello::EntitySession | Hello::Entities | Hello::EntityAdmin);
+        if is_about_entities && link.is_outdated() {
+            return Err(LinkRefusal::NotAllowed(format!(
+                "the cluster's entities use features that {PREVIOUS_RELEASE} lacks: upgrade the program that runs \
+                 {PREVIOUS_RELEASE}"
+            )));
+        }
         link.access().require(terms.opener, terms.what).map_err(|error| LinkRefusal::NotAllowed(error.to_string()))
     }
 }

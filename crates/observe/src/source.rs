@@ -101,6 +101,10 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     async fn actor_counts(&self) -> Result<Option<Vec<(ActorState, u64)>>, SourceError>;
     /// `None` if the cluster has no entities.
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError>;
+    /// The Prometheus metrics of the entities' backlog. Empty if the leader does not report it.
+    async fn entity_backlog_metrics(&self) -> String;
+    /// The Prometheus metrics of entities that this node measures itself. Does not need a leader.
+    fn own_entity_metrics(&self) -> String;
     /// The metrics of the workers that respond. Does not involve the scheduler.
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError>;
     /// The recent warnings and errors of these nodes, omitting unresponsive nodes. Does not need a leader.
@@ -254,6 +258,20 @@ impl DashboardSource for ClusterSource {
 
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError> {
         Ok(self.cluster().await?.entity_overview().await)
+    }
+
+    async fn entity_backlog_metrics(&self) -> String {
+        match &self.handle {
+            ClusterHandle::Node(node) => node.entity_backlog_metrics().await,
+            ClusterHandle::Client(..) => String::new(),
+        }
+    }
+
+    fn own_entity_metrics(&self) -> String {
+        match &self.handle {
+            ClusterHandle::Node(node) => node.own_entity_metrics(),
+            ClusterHandle::Client(..) => String::new(),
+        }
     }
 
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError> {

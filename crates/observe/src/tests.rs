@@ -228,6 +228,14 @@ impl DashboardSource for FakeCluster {
         Ok(Some(overview))
     }
 
+    async fn entity_backlog_metrics(&self) -> String {
+        "starling_entity_oldest_post_seconds 4\n".to_owned()
+    }
+
+    fn own_entity_metrics(&self) -> String {
+        "starling_entity_queued_calls 5\n".to_owned()
+    }
+
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError> {
         Ok(vec![WorkerVitals {
             node: NODE,
@@ -402,6 +410,15 @@ async fn entities_have_metrics_and_a_needed_voter_is_not_safe_to_stop() {
     let stuck = format!("starling_entity_stuck_handlers{{type=\"cart\",node=\"{NODE}\",name=\"alpha\"}} 2\n");
     assert!(text.contains(&stuck) && text.contains("starling_entity_dead_letters 3\n"), "{text}");
     assert_eq!(get(&dashboard, "/safe-to-stop").await, (503, "it is the only voter\n".to_owned()));
+}
+
+#[tokio::test]
+async fn a_node_reports_its_own_entity_metrics_without_a_leader() {
+    for has_leader in [true, false] {
+        let text = get(&start_dashboard(FakeCluster { has_leader }).await, "/metrics").await.1;
+        assert!(text.contains("starling_entity_queued_calls 5\n"), "{text}");
+        assert_eq!(text.contains("starling_entity_oldest_post_seconds 4\n"), has_leader, "{text}");
+    }
 }
 
 #[tokio::test]

@@ -188,6 +188,8 @@ fn read_bytes(file: &mut impl Read, length: usize) -> Result<Vec<u8>, ReadError>
 
 #[cfg(test)]
 mod tests {
+    use starling_core::protocol::LedgerEntry;
+
     use super::*;
 
     fn write(parts: &[BackupPart], ledger: &LedgerState) -> Vec<u8> {
@@ -228,6 +230,15 @@ mod tests {
                 (std::slice::from_ref(part), ledger, Some([7; 4]))
             );
         }
+    }
+
+    #[test]
+    fn a_backup_has_format_2_once_protocol_16_was_used() {
+        let mut ledger = LedgerState::default();
+        ledger.apply(LedgerEntry::Protocol16Used { feature: "change feeds".to_owned() });
+        let file = write(&[], &ledger);
+        assert!(file.starts_with(MAGIC_2));
+        assert_eq!(read(&file).unwrap().1.ledger.protocol(), V16);
     }
 
     #[test]

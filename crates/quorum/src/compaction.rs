@@ -66,13 +66,13 @@ impl Compaction {
         let is_due = recent.1 > 0 && (must_purge || must_flush || is_long(recent));
         if is_due && self.snapshot_at.is_none_or(|at| now >= at + interval) {
             self.snapshot_at = Some(now);
-            let _ = shared.raft.trigger().snapshot().await;
+            let _ = shared.raft.trigger_snapshot().await;
         }
         let purge_end = snapshot_end.and_then(|end| end.checked_sub(KEPT_ENTRIES));
         if let Some(end) = purge_end.filter(|_| must_purge && purge_end > self.purge_end) {
             self.purge_end = purge_end;
             self.outdated.extend(lagging);
-            let _ = shared.raft.trigger().purge_log(end).await;
+            let _ = shared.raft.trigger_purge(end).await;
         }
     }
 }

@@ -60,9 +60,11 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) -> DriverEnd {
         if driver.shared.is_running() && driver.shared.store.halted().is_none() {
             driver.step(Instant::now()).await;
         }
+        driver.report_failure();
         driver.shared.update_view();
         driver.shared.record_service();
     }
+    driver.report_failure();
     driver.shared.update_view();
     DriverEnd::Stopped
 }
@@ -124,6 +126,7 @@ struct QuorumDriver {
     awaited_commit: Option<(Option<LogId>, Instant)>,
     is_probing: bool,
     is_surveying: bool,
+    has_reported_failure: bool,
 }
 
 impl QuorumDriver {
@@ -153,6 +156,18 @@ impl QuorumDriver {
             awaited_commit: None,
             is_probing: false,
             is_surveying: false,
+            has_reported_failure: false,
+        }
+    }
+
+    /// Logs once that the disk or openraft has failed, since openraft's own errors are [demoted](crate::demotion).
+    fn report_failure(&mut self) {
+        if !self.has_reported_failure
+            && let Some(failure) = self.shared.failure()
+            && !self.shared.store.is_stopping()
+        {
+            self.has_reported_failure = true;
+            tracing::error!("{failure}");
         }
     }
 
@@ -267,7 +282,7 @@ impl QuorumDriver {
                 // Only openraft's own requests find out whether a member has its lost entries back.
                 match idle_log_end(metrics).filter(|_| !self.has_rolled_back_member(metrics)) {
                     Some(end) => self.repeat_commit(metrics, end),
-                    None => drop(self.shared.raft.trigger().heartbeat().await),
+                    None => drop(self.shared.raft.trigger_heartbeat().await),
                 }
             }
         }
@@ -321,7 +336,7 @@ impl QuorumDriver {
                     Ok(QuorumAnswer::Heartbeat(AppendResponse::HigherVote(_))) => {
                         // Openraft's own heartbeat gets the same answer and makes this leader a follower.
                         if !shared.is_write_hung() {
-                            let _ = shared.raft.trigger().heartbeat().await;
+                            let _ = shared.raft.trigger_heartbeat().await;
                         }
                     }
                     Ok(QuorumAnswer::Heartbeat(_)) => shared.rpc.lease.record_ack(vote.leader_id.term, to, now),
@@ -345,7 +360,7 @@ impl QuorumDriver {
                 let is_rejected = matches!(answer, Ok(QuorumAnswer::Append(answer)) if !answer.is_success());
                 // The member has lost entries, or follows another leader. Openraft must get that answer itself.
                 if is_rejected && !shared.is_write_hung() {
-                    let _ = shared.raft.trigger().heartbeat().await;
+                    let _ = shared.raft.trigger_heartbeat().await;
                 }
                 BackgroundOutcome::Nothing
             });
@@ -571,7 +586,7 @@ impl QuorumDriver {
             return;
         }
         let election =
-            shared.rpc.lease.campaign_if_leader_silent(now, lease, || shared.raft.trigger().elect().now_or_never());
+            shared.rpc.lease.campaign_if_leader_silent(now, lease, || shared.raft.trigger_election().now_or_never());
         if election.is_some() {
             tracing::info!(node = %shared.config.node, "standing for election");
         }

@@ -24,6 +24,7 @@
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
 //!   learners. `handover`: the vote of a node that leaves. `retirement`: the votes of nodes that an operator removes.
 //! - `succession`: the transfer of leadership. `rollback`: members that have lost acknowledged entries.
+//! - `raft`: the handle on openraft. `demotion`: the level of openraft's log events.
 //! - `health`: slow and hung disks, and the resignation of a leader that has one.
 //! - `compaction`: snapshots, and the length of the log. `conflict`: nodes of two clusters that meet. `recovery`: a new
 //!   cluster from the state of an old one. [`backup`]: the file of a backup.
@@ -33,6 +34,7 @@ pub mod backup;
 mod compaction;
 mod config;
 mod conflict;
+mod demotion;
 mod disk;
 mod driver;
 mod error;

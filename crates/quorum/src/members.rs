@@ -82,7 +82,7 @@ pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, time_lim
         }
         MembershipChange::RemoveMembers(nodes) => ChangeMembers::RemoveNodes(nodes),
     };
-    match timeout(time_limit, raft.change_membership(changes, true)).await {
+    match timeout(time_limit, raft.change_membership(changes)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::info!(%error, "the membership change failed"),
         Err(_) => tracing::info!("the membership change failed: no quorum"),

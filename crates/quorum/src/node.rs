@@ -277,9 +277,7 @@ impl Quorum {
     /// The reason why this node takes no part in the quorum until it is restarted, such as a disk error. A full disk
     /// is not such a reason, and neither is a [halt](View::is_halted), which a restart does not end.
     pub fn failure(&self) -> Option<String> {
-        let shared = self.shared();
-        let has_failed = shared.store.failure().is_some() || !shared.is_running();
-        shared.problem().filter(|_| has_failed && shared.store.halted().is_none())
+        self.shared().failure()
     }
 
     /// Returns whether this node's cluster was restored or recovered, and has not served since.

@@ -8,6 +8,7 @@ use openraft::ServerState;
 use parking_lot::Mutex;
 use starling_core::election::Rank;
 use starling_core::ids::{NodeId, Term};
+use starling_core::protocol::V16;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -182,6 +183,12 @@ impl QuorumShared {
         })
     }
 
+    /// See [`Quorum::failure`](crate::Quorum::failure).
+    pub(crate) fn failure(&self) -> Option<String> {
+        let has_failed = self.store.failure().is_some() || !self.is_running();
+        if has_failed && self.store.halted().is_none() { self.problem() } else { None }
+    }
+
     pub(crate) fn update_view(&self) {
         let view = self.current_view(Instant::now());
         self.view.send_if_modified(|last| {
@@ -235,6 +242,7 @@ impl QuorumShared {
             lagging: if leader.is_some() { self.rpc.lagging.lock().clone() } else { Vec::new() },
             founded: founded.or_else(|| self.store.founding_term()).unwrap_or_default(),
             has_table,
+            needs_protocol_16: self.store.hard_state().log_protocol() >= Some(V16),
             is_halted: self.store.halted().is_some() && !self.is_rolled_back(),
             problem,
         }

@@ -101,7 +101,7 @@ impl QuorumShared {
 
     async fn appoint_successor(&self, vote: Vote, successors: Vec<NodeId>) -> bool {
         // Openraft handles its requests in order, so afterwards the log has all entries that were proposed in time.
-        if self.raft.with_raft_state(|_| ()).await.is_err() {
+        if self.raft.wait_for_earlier_calls().await.is_err() {
             return false;
         }
         let catch_up_deadline = Instant::now() + self.config.timeouts.lease / 2;
@@ -137,7 +137,7 @@ impl QuorumShared {
         if !is_voter || self.is_leaving.load(Ordering::Relaxed) || self.store.hard_state().vote != Some(vote) {
             return false;
         }
-        let campaign = || drop(self.raft.trigger().elect().now_or_never());
+        let campaign = || drop(self.raft.trigger_election().now_or_never());
         // The leader's last request, with its commit index, may still be in progress.
         let deadline = Instant::now() + self.config.timeouts.heartbeat;
         poll_until(deadline, || self.rpc.lease.campaign_as_successor(vote.leader_id.term, campaign)).await

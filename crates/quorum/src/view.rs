@@ -30,6 +30,9 @@ pub struct View {
     pub founded: Term,
     /// True if the cluster has a table.
     pub has_table: bool,
+    /// True if this node has stored an entry or a snapshot that only protocol 16 reads. It never becomes false again in
+    /// the same cluster.
+    pub needs_protocol_16: bool,
     /// True if this node must not follow another cluster: it stores data in the table, or is in a working quorum of
     /// several voters.
     pub is_bound: bool,

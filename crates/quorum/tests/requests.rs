@@ -12,8 +12,10 @@ use common::{Net, config, id, jobs_entry};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId, Term};
-use starling_core::protocol::LedgerEntry;
-use starling_quorum::{MemoryDisk, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport, TransportError};
+use starling_core::protocol::{LedgerEntry, LedgerState, V16};
+use starling_quorum::{
+    BackupOrigin, MemoryDisk, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport, TransportError, found_anew,
+};
 use tokio::time::{sleep, timeout};
 
 /// Forwards requests, and records each with its sender.
@@ -157,4 +159,35 @@ async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
     // A node that has the entry only from the snapshot refuses outdated ones too.
     net.set_outdated(3, true);
     assert_eq!(net.node(2).voting(&[id(1), id(3)].into()).await, Some([id(1)].into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_use_of_protocol_16_outlasts_snapshots_restarts_and_restores() {
+    let (net, disk) = (Net::default(), MemoryDisk::new());
+    let compacting = || QuorumConfig { log_bytes_max: 1, ..config(1) };
+    let first = net.start_with(compacting(), Box::new(disk.clone())).await.unwrap();
+    first.bootstrap().await.unwrap();
+    first.propose(LedgerEntry::Founded(Term::before_founding(1, 0))).await.unwrap();
+    assert!(!first.view().borrow().needs_protocol_16);
+    first.propose(LedgerEntry::Protocol16Used { feature: "change feeds".to_owned() }).await.unwrap();
+    net.wait_for_view(1, |view| view.needs_protocol_16).await;
+    // The entry leaves the log.
+    for below in 0..100 {
+        first.propose(jobs_entry(below)).await.unwrap();
+    }
+    sleep(Duration::from_secs(30)).await;
+    first.shutdown().await;
+
+    let restarted = net.start_with(compacting(), Box::new(disk)).await.unwrap();
+    assert!(restarted.view().borrow().needs_protocol_16);
+    let joined = net.start(2, Box::new(MemoryDisk::new())).await.unwrap();
+    net.announce_candidates();
+    net.wait_for_view(2, |view| view.needs_protocol_16 && view.founded != Term::default()).await;
+
+    let (ledger, disk) = (LedgerState::clone(&joined.ledger()), MemoryDisk::new());
+    let backup = BackupOrigin { ledger, lineage: None, checksum: 0, replaces_original: false };
+    found_anew(id(3), Box::new(disk.clone()), None, Some(backup), 2).unwrap();
+    let restored = Net::default().start(3, Box::new(disk)).await.unwrap();
+    assert!(restored.view().borrow().needs_protocol_16);
+    assert_eq!([restarted, joined, restored].map(|node| node.ledger().protocol()), [V16; 3]);
 }

@@ -7,15 +7,13 @@ use opentelemetry_sdk::trace::SdkTracerProvider;
 use starling::trace::{Propagator, W3cContext};
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
 /// Sends the spans of this process to the provider, and its warnings to standard error.
 pub fn install(provider: &SdkTracerProvider) -> Result<()> {
     let spans = tracing_opentelemetry::layer().with_tracer(provider.tracer("chat"));
-    // Starling sums up what its Raft library says about each unanswered request.
-    let filter = Targets::new().with_default(LevelFilter::WARN).with_target("openraft", LevelFilter::OFF);
-    let warnings = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_filter(filter);
+    let warnings = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_filter(LevelFilter::WARN);
     tracing_subscriber::registry().with(LevelFilter::INFO).with(spans).with(warnings).try_init()?;
     Ok(starling::trace::set_propagator(OpenTelemetry)?)
 }

@@ -114,7 +114,9 @@ pub enum Refusal {
 }
 
 fn upgrade_advice(ours: u32, theirs: u32) -> String {
-    if theirs < ours {
+    if theirs == PROTOCOL_PREVIOUS {
+        format!("the cluster uses features that {PREVIOUS_RELEASE} lacks, so upgrade the other node")
+    } else if theirs < ours {
         format!("upgrade the other node to {PREVIOUS_RELEASE} first")
     } else {
         "upgrade this node, one release at a time".to_owned()
@@ -137,6 +139,8 @@ pub(crate) struct HandshakePeers<'a> {
     pub(crate) peer: NodeId,
     /// The process of this side.
     pub(crate) process: Process,
+    /// True if the peer is refused unless it speaks the latest protocol.
+    pub(crate) needs_latest: bool,
 }
 
 const MAGIC: [u8; 8] = *b"starling";
@@ -363,12 +367,16 @@ pub(crate) async fn dial(
     plane: Plane,
     admit: impl FnOnce(Admitted),
 ) -> Result<(), AdmitError> {
-    let HandshakePeers { keyring, me, peer, process } = *peers;
+    let HandshakePeers { keyring, me, peer, process, needs_latest } = *peers;
     let local_hello = AdmissionHello::of_dialer(plane, keyring);
     write_hello(io, &local_hello).await?;
     let theirs = read_hello(io).await?;
     let version = theirs.version;
     check_protocol(version)?;
+    if needs_latest && version < PROTOCOL_VERSION {
+        // A refusal would tell the caller that this node is the one that cannot stay in the cluster.
+        return Err(io::Error::other(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }).into());
+    }
     local_hello.check_secret(&theirs)?;
     let transcript = Transcript {
         keyring,
@@ -390,9 +398,12 @@ pub(crate) async fn listen(
     peers: &HandshakePeers<'_>,
     admit: impl FnOnce(Admitted),
 ) -> Result<Plane, AdmitError> {
-    let HandshakePeers { keyring, me, peer, process } = *peers;
+    let HandshakePeers { keyring, me, peer, process, needs_latest } = *peers;
     let theirs = read_hello(io).await?;
-    let local_hello = AdmissionHello::of_listener(&theirs, keyring);
+    let mut local_hello = AdmissionHello::of_listener(&theirs, keyring);
+    if needs_latest {
+        local_hello.version = PROTOCOL_VERSION;
+    }
     write_hello(io, &local_hello).await?;
     let AdmissionHello { version, plane, .. } = local_hello;
     let latest = theirs.latest_version();

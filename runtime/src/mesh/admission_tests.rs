@@ -27,12 +27,14 @@ async fn run(dialer: Option<&ClusterSecret>, listener: Option<&ClusterSecret>, s
         me: DIALER,
         peer: LISTENER,
         process: starling_membership::Process::default(),
+        needs_latest: false,
     };
     let listener_peers = HandshakePeers {
         keyring: &listener,
         me: LISTENER,
         peer: seen_dialer_id,
         process: starling_membership::Process::default(),
+        needs_latest: false,
     };
     let dialing = async {
         let outcome = dial(&mut dialer_io, &dialer_peers, Plane::Bulk, |_| dialer_admits.set(true)).await;
@@ -113,6 +115,7 @@ async fn a_reflected_proof_is_rejected() {
         me: DIALER,
         peer: LISTENER,
         process: starling_membership::Process::default(),
+        needs_latest: false,
     };
     let outcome = dial(&mut dialer_io, &peers, Plane::Control, |_| panic!("admitted an echo")).await;
     assert_eq!(refusal(outcome), Refusal::Unproven);
@@ -131,6 +134,7 @@ async fn a_listener_sends_no_proof_to_an_unauthenticated_dialer() {
             me: LISTENER,
             peer: DIALER,
             process: starling_membership::Process::default(),
+            needs_latest: false,
         };
         let outcome = listen(&mut listener_io, &peers, |_| panic!("admitted a stranger")).await;
         drop(listener_io);
@@ -164,6 +168,7 @@ async fn a_version_mismatch_is_distinguished_from_another_program() {
             me: LISTENER,
             peer: DIALER,
             process: starling_membership::Process::default(),
+            needs_latest: false,
         };
         assert_eq!(refusal(listen(&mut listener_io, &peers, |_| ()).await), expected);
     }
@@ -180,6 +185,7 @@ async fn a_truncated_hello_is_an_io_error() {
         me: LISTENER,
         peer: DIALER,
         process: starling_membership::Process::default(),
+        needs_latest: false,
     };
     assert!(matches!(listen(&mut listener_io, &peers, |_| ()).await, Err(AdmitError::Io(_))));
 }
@@ -228,4 +234,29 @@ fn the_listener_chooses_the_latest_protocol_of_both() {
     assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..local_hello }), PROTOCOL_VERSION);
     // The previous release names the protocol before its own, and marks its nonce.
     assert_eq!(answer(AdmissionHello { version: PROTOCOL_PREVIOUS - 1, ..local_hello }), PROTOCOL_PREVIOUS);
+}
+
+#[tokio::test]
+async fn an_outdated_node_is_refused_in_both_directions() {
+    let keyring = Keyring::new(None);
+    let peers = HandshakePeers {
+        keyring: &keyring,
+        me: LISTENER,
+        peer: DIALER,
+        process: Process::default(),
+        needs_latest: true,
+    };
+    let (their_io, own_io) = tokio::io::duplex(1024);
+    let (mut their_io, mut own_io) = (their_io.compat(), own_io.compat());
+    let hello = AdmissionHello::of_dialer(Plane::Control, &keyring);
+
+    // The previous release gives up when a listener names a protocol that it does not speak.
+    write_hello(&mut their_io, &AdmissionHello { version: PROTOCOL_PREVIOUS - 1, ..hello }).await.unwrap();
+    let refused = refusal(listen(&mut own_io, &peers, |_| panic!("admitted an outdated dialer")).await);
+    assert_eq!(read_hello(&mut their_io).await.unwrap().version, PROTOCOL_VERSION);
+    assert!(refused.to_string().ends_with("features that 0.5.0 lacks, so upgrade the other node"), "{refused}");
+
+    write_hello(&mut their_io, &AdmissionHello { version: PROTOCOL_PREVIOUS, ..hello }).await.unwrap();
+    let dialed = dial(&mut own_io, &peers, Plane::Control, |_| panic!("admitted an outdated listener")).await;
+    assert!(matches!(dialed, Err(AdmitError::Io(_))), "{dialed:?}");
 }

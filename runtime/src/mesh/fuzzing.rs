@@ -58,8 +58,13 @@ fn handshake(bytes: &[u8]) {
 /// The output of dialers and listeners that receive these bytes. Nonces are random, so no input is ever admitted.
 fn answers_to(input: &[u8]) -> Vec<Vec<u8>> {
     let answers = KEYRINGS.iter().flat_map(|keyring| {
-        let peers =
-            HandshakePeers { keyring, me: node(0), peer: node(1), process: starling_membership::Process::default() };
+        let peers = HandshakePeers {
+            keyring,
+            me: node(0),
+            peer: node(1),
+            process: starling_membership::Process::default(),
+            needs_latest: false,
+        };
         let admit = |_| panic!("a recorded handshake was admitted");
         let (mut dialer, mut listener) = (Vec::new(), Vec::new());
         futures::executor::block_on(async {

@@ -85,6 +85,11 @@ impl Link {
     pub fn protocol(&self) -> u32 {
         self.rx.peer.protocol
     }
+
+    /// True if the peer has opened this link with an earlier protocol than the cluster's stored data needs.
+    pub fn is_outdated(&self) -> bool {
+        self.rx.is_outdated
+    }
 }
 
 /// The reason why a frame was not queued. It was not sent.
@@ -198,6 +203,7 @@ pub struct LinkReceiver {
     batches: mpsc::Receiver<FrameBatch>,
     batch: VecDeque<Bytes>,
     peer: Box<Admitted>,
+    pub(super) is_outdated: bool,
     account: PeerAccount,
     _counted: Option<Arc<()>>,
 }
@@ -260,6 +266,7 @@ pub(crate) fn spawn(
         batches,
         batch: VecDeque::new(),
         peer: Box::new(admitted),
+        is_outdated: false,
         account: account.clone(),
         _counted: account.count_link(),
     };

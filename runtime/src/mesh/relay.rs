@@ -13,6 +13,7 @@ use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
+use starling_core::protocol::V16;
 
 use super::access::{Access, Admitted};
 use super::admission::{Plane, check_protocol};
@@ -195,6 +196,7 @@ pub(crate) async fn accept_link(
     let mut link = shared.link(stream, peer, admitted, account.clone());
     match link::unless_stalled(HEADER_TIMEOUT, link.rx.recv_hello()).await {
         Some(Some(hello)) => {
+            link.rx.is_outdated = admitted.protocol < V16 && shared.needs_protocol_16();
             let event = match check_protocol(admitted.protocol) {
                 Ok(()) => MeshEvent::Link { link, hello },
                 Err(refusal) => {

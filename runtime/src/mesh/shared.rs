@@ -1,7 +1,7 @@
 //! The state shared by a mesh's handle, driver and serving tasks: identity, limits, the connection table and the
 //! membership view. It also selects or dials the connection to a node.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -198,6 +198,8 @@ pub(crate) struct MeshShared {
     pub(crate) cluster_knowledge: Mutex<ClusterKnowledge>,
     /// What this node tells its peers about the cluster.
     pub(crate) cluster_news: watch::Sender<ClusterNews>,
+    /// The nodes of protocol 15 that this node has refused, and that have not spoken a later one since.
+    pub(crate) outdated_nodes: Mutex<HashSet<NodeId>>,
     /// Set when a peer with the secret reports that this node's ticket has expired or was revoked.
     pub(crate) dismissal: watch::Sender<Option<Refusal>>,
     process_id: u64,
@@ -266,6 +268,7 @@ impl MeshShared {
             access_file: OnceLock::new(),
             cluster_knowledge: Mutex::default(),
             cluster_news: watch::Sender::default(),
+            outdated_nodes: Mutex::default(),
             dismissal: watch::Sender::default(),
             process_id: rand::random(),
             started: Instant::now(),

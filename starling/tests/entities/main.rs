@@ -4,12 +4,15 @@
 
 mod calls;
 mod clusters;
+mod commands;
 mod common;
 mod crashes;
+mod metrics;
 mod operations;
 mod order;
 mod privacy;
 mod program;
+mod scans;
 mod topics;
 mod traces;
 mod values;

@@ -63,6 +63,8 @@ pub(crate) enum Command {
     /// Pushes the number, commits, and then waits for so long. After a short wait it calls another entity.
     Commit(u64, Duration),
     Hang,
+    /// Posts `Hang` to the account with this key.
+    PostHang(String),
     Overflow,
     KillProcess,
     SetTrap,
@@ -100,6 +102,7 @@ impl Handler<Command> for Account {
                 panic!("for the test");
             }
             Command::Hang => std::future::pending().await,
+            Command::PostHang(key) => context.post(&context.entity::<Account>(key), Command::Hang).unwrap(),
             Command::Overflow => self.entries.push(overflow(0)),
             Command::SetTrap => {
                 IS_TRAP_SET.store(true, Ordering::SeqCst);

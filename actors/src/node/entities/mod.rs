@@ -12,15 +12,16 @@ use parking_lot::Mutex;
 use starling_client::Cluster;
 use starling_context::NodeResources;
 use starling_core::ids::{NodeId, Term};
+use starling_core::protocol::V16;
 use starling_entities::embed::{
     ConnectError, Connection, EntityService, EntityType, Environment, Presence, RedbStorage, ServiceConfig,
     polled_handler,
 };
 use starling_entities::{AdminError, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
-use starling_link::question::ask;
+use starling_link::question::{NotSpoken, ask, check_every_node_speaks};
 use starling_link::{Hello, Leaders, NodeStatus, Welcome, encode_one, no_leader_reason};
 use starling_quorum::{Quorum, TableStorage};
-use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError};
+use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError, PREVIOUS_RELEASE};
 use starling_runtime::os::crashes;
 use starling_runtime::unix_time;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -28,8 +29,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use self::recovery::{recover, restore, restore_replacing};
+use super::departure::DRAIN_TIMEOUT;
 use super::{Node, NodeHandle, backup};
-use crate::metrics::{entity_metrics, name_of};
+use crate::metrics::{backlog_metrics, entity_metrics, name_of, node_metrics};
 use crate::node_config::{MeshOptions, NodeRole};
 
 /// The file with the state of entities, in the quorum's directory.
@@ -53,7 +55,11 @@ impl Node {
         self.parts().entities.service.entities()
     }
 
-    /// The metrics of all entities of the cluster in the Prometheus text format, for the program's own HTTP server.
+    /// The metrics of entities in the Prometheus text format, for the program's own HTTP server. Most describe the whole
+    /// cluster. The latencies and the queued calls are those of this node.
+    ///
+    /// The oldest post, the idempotency keys and the feeds are omitted if the leader runs 0.5.0, or if this node has only
+    /// a ticket.
     ///
     /// # Errors
     /// If no leader reports them within 2 seconds.
@@ -65,12 +71,12 @@ impl Node {
 impl NodeHandle {
     /// As [`Node::entity`].
     pub fn entity<E: Registered>(&self, key: impl AsRef<str>) -> EntityRef<E> {
-        self.entities.entity(key)
+        self.entities().entity(key)
     }
 
     /// As [`Node::entities`]. It also has the topics.
     pub fn entities(&self) -> &Entities {
-        &self.entities
+        self.entities.entities()
     }
 
     /// As [`Node::entity_metrics`].
@@ -83,10 +89,34 @@ impl NodeHandle {
         let leader = status.leader.ok_or_else(|| unavailable("this node has no leader"))?;
         match timeout(METRICS_TIMEOUT, ask::<Option<EntityOverview>>(&self.mesh, leader, &Hello::EntityOverview)).await
         {
-            Ok(Ok(Some(overview))) => Ok(entity_metrics(&overview, &status)),
+            Ok(Ok(Some(overview))) => {
+                let backlog_text = self.entity_backlog_metrics().await;
+                Ok([entity_metrics(&overview, &status), backlog_text, self.own_entity_metrics()].concat())
+            }
             Ok(Ok(None)) => Err(unavailable("the leader serves none yet")),
             Ok(Err(error)) => Err(unavailable(&error.to_string())),
             Err(_) => Err(unavailable("the leader does not answer")),
+        }
+    }
+
+    /// The metrics that this node measures itself. They need no leader.
+    #[doc(hidden)]
+    pub fn own_entity_metrics(&self) -> String {
+        node_metrics(&self.entities().node_metrics(), &self.status())
+    }
+
+    /// The metrics of the cluster's backlog, or an empty string if the leader does not report it within 2 seconds.
+    ///
+    /// The request would start the leader's coordinator, so call this only after the leader has reported an overview.
+    #[doc(hidden)]
+    pub async fn entity_backlog_metrics(&self) -> String {
+        if let Some(backlog) = self.entities.backlog() {
+            return backlog_metrics(&backlog);
+        }
+        let admin = self.entities().admin();
+        match timeout(METRICS_TIMEOUT, admin.backlog()).await {
+            Ok(Ok(backlog)) => backlog_metrics(&backlog),
+            Ok(Err(_)) | Err(_) => String::new(),
         }
     }
 }
@@ -106,7 +136,12 @@ pub(super) fn with_clock_skews(mut status: NodeStatus, entities: &Entities) -> N
     status
 }
 
-/// The operations of an operator on the entities of a client's cluster.
+/// The operations of an operator on the entities of a client's cluster, including scans and change feeds. They need the
+/// cluster's secret.
+///
+/// A task passes [`Cluster::current`], and then has the rights of its worker. So a bag can read all states in parallel:
+/// its items are the ranges from [`Scan::split`](starling_entities::Scan::split), and its closure reads
+/// [one range](starling_entities::Scan::within) inside `starling::block_on`.
 pub fn admin_of(cluster: &Cluster) -> EntityAdmin {
     admin_on(cluster.mesh())
 }
@@ -152,6 +187,7 @@ impl NodeEntities {
             is_host: role != NodeRole::Scheduler && !options.hosts_no_entities,
             quorum,
             resources,
+            drain_timeout: options.drain_timeout.unwrap_or(DRAIN_TIMEOUT),
             ..ServiceConfig::new(EntityType::linked())
         };
         let (service, mut crash_reporter) = (EntityService::new(Box::new(environment), config), JoinSet::new());
@@ -244,6 +280,31 @@ impl Environment for MeshEnvironment {
             None if self.mesh.is_unresponsive(node) => Presence::Unresponsive,
             None => Presence::Ended,
         }
+    }
+
+    fn check_every_node_speaks_protocol_16(&self, feature: &'static str) -> BoxFuture<'static, Result<(), String>> {
+        let mesh = self.mesh.clone();
+        // A voter that is down may come back with the previous release, and the quorum would then lose its vote.
+        let voters = self.quorum.as_ref().map_or_else(Vec::new, |quorum| quorum.view().borrow().voters.clone());
+        Box::pin(async move {
+            let checked = check_every_node_speaks(&mesh, voters, V16).await;
+            checked.map_err(|error| describe_missing_upgrade(&mesh, feature, &error))
+        })
+    }
+}
+
+/// Tells the user why a feature cannot be used yet. `feature` is a plural, such as "change feeds".
+fn describe_missing_upgrade(mesh: &Mesh, feature: &str, error: &NotSpoken) -> String {
+    let name = |node: NodeId| mesh.member(node).map_or_else(|| node.to_string(), |member| member.info.name.clone());
+    match error {
+        NotSpoken::Earlier(node, _) => {
+            format!("{feature} cannot be used while node {} runs {PREVIOUS_RELEASE}: upgrade that node", name(*node))
+        }
+        NotSpoken::Unknown(node, cause) => format!(
+            "{feature} cannot be used yet, since node {} does not answer and may still run {PREVIOUS_RELEASE}: start \
+             that node with this release, or replace it ({cause})",
+            name(*node)
+        ),
     }
 }
 

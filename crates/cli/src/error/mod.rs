@@ -124,6 +124,9 @@ pub(crate) enum CliError {
     #[cfg(feature = "entities")]
     #[error("the cluster has no entity type {name:?}: it has {known:?}")]
     NoSuchEntityType { name: String, known: Vec<String> },
+    #[cfg(feature = "entities")]
+    #[error("the output is incomplete, since {0} of the states cannot be read")]
+    UnreadableStates(u64),
     #[error("--bootstrap-together needs the addresses of the first nodes: give each by --join, this node's too")]
     BootstrapWithoutJoin,
     #[error(transparent)]
@@ -196,7 +199,10 @@ impl CliError {
             #[cfg(feature = "dashboard")]
             CliError::AccessRevoked(_) | CliError::NoDashboard => FAILURE,
             #[cfg(feature = "entities")]
-            CliError::Entities(_) | CliError::NoSuchEntity(..) | CliError::NoSuchEntityType { .. } => FAILURE,
+            CliError::Entities(_)
+            | CliError::NoSuchEntity(..)
+            | CliError::NoSuchEntityType { .. }
+            | CliError::UnreadableStates(_) => FAILURE,
             CliError::Command { is_usage: true, .. } => USAGE,
             CliError::Launch(error) if error.is_usage() => USAGE,
             #[cfg(feature = "manual")]

@@ -18,7 +18,7 @@ use crate::share::Weight;
 use crate::wire::KeptName;
 
 use super::stored_weight::{split_weight, with_weight};
-use super::{Input, V11, V15};
+use super::{Input, V11, V15, V16};
 
 /// The bounds of the actors that are kept after they were given up: their number, and the size of their arguments.
 const GIVEN_UP_MAX: usize = 1_024;
@@ -60,6 +60,9 @@ pub enum LedgerEntry {
     GiveUpActor { name: String, reason: String, is_replaced: bool },
     /// As `ForgetActor`, and the actors of this name that were given up are forgotten too.
     DiscardActor(String),
+    /// The cluster begins to store a form that only protocol 16 reads, for a feature such as "change feeds". This raises
+    /// [`LedgerState::protocol`] for good, so propose it only once every node speaks that protocol.
+    Protocol16Used { feature: String },
 }
 
 /// A spawned actor that has failed for good. Voters keep its snapshot, and [`LedgerEntry::Actor`] with its spec revives it.
@@ -105,6 +108,7 @@ impl LedgerEntry {
             | LedgerEntry::Table(_)
             | LedgerEntry::SnapshotFloor(..) => V11,
             LedgerEntry::GiveUpActor { .. } | LedgerEntry::DiscardActor(_) => V15,
+            LedgerEntry::Protocol16Used { .. } => V16,
         }
     }
 
@@ -200,6 +204,7 @@ impl LedgerState {
                 self.given_up.retain(|actor| actor.spec.name != name);
                 self.apply(LedgerEntry::ForgetActor(name));
             }
+            LedgerEntry::Protocol16Used { .. } => {}
         }
     }
 

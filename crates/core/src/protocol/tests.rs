@@ -94,3 +94,17 @@ fn the_ledger_forgets_fired_tasks_as_they_end() {
     ledger.apply(LedgerEntry::FireAndForgetFinished(JOB, vec![1]));
     assert_eq!(ledger.restored(), []);
 }
+
+#[test]
+fn the_first_use_of_protocol_16_changes_only_the_protocol_and_for_good() {
+    let mut ledger = LedgerState::default();
+    ledger.apply(LedgerEntry::DiscardActor("a".to_owned()));
+    let (before, entry) = (encode(&ledger), LedgerEntry::Protocol16Used { feature: "change feeds".to_owned() });
+    assert_eq!(entry.readable_in(&ledger), None);
+    ledger.apply(entry);
+    ledger.apply(LedgerEntry::DiscardActor("a".to_owned()));
+    let after = encode(&ledger);
+    assert_eq!(postcard::from_bytes::<LedgerState>(&after).unwrap().protocol(), V16);
+    let changes: Vec<_> = before.iter().zip(&after).filter(|(old, new)| old != new).collect();
+    assert_eq!((changes, before.len()), (vec![(&15, &16)], after.len()));
+}

@@ -341,6 +341,7 @@ impl Scheduler {
             | LedgerEntry::SnapshotFloor(..)
             | LedgerEntry::GiveUpActor { .. }
             | LedgerEntry::DiscardActor(_)
+            | LedgerEntry::Protocol16Used { .. }
             | LedgerEntry::FireAndForgetFinished(..) => {}
             LedgerEntry::FireAndForget(fire_and_forget_entry) => self.on_fire_and_forget_logged(fire_and_forget_entry),
             LedgerEntry::Keep(persisted_entry) => {
@@ -380,6 +381,7 @@ impl Scheduler {
             | LedgerEntry::SnapshotFloor(..)
             | LedgerEntry::GiveUpActor { .. }
             | LedgerEntry::DiscardActor(_)
+            | LedgerEntry::Protocol16Used { .. }
             | LedgerEntry::WeightedLabel(..) => {}
             LedgerEntry::FireAndForget(fire_and_forget_entry) => {
                 warn_not_logged(fire_and_forget_entry.job, problem, effects);

@@ -1,8 +1,10 @@
 //! What an operator does with the entities of a running cluster: [`EntityAdmin`]. It needs none of their types.
 //!
-//! - `wire`: its messages to the leader. `backup`: the rows of a backup.
+//! - `wire`: its messages to the leader. `backup`: the rows of a backup. `scan`, `feeds`: reading many states.
 
 pub(crate) mod backup;
+pub(crate) mod feeds;
+pub(crate) mod scan;
 pub(crate) mod wire;
 
 use std::error::Error;
@@ -16,16 +18,20 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use starling_core::protocol::EntityOverview;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::feeds::FeedInfo;
 use self::wire::{AdminRequest, AdminResponse, Refusal};
-use crate::codec;
+use crate::clock::system_time;
+use crate::envelope::Envelope;
 use crate::environment::{ConnectError, Connection};
 use crate::ids::{EntityId, MessageId};
 use crate::mail::{Content, StoredDeadLetter, encode_row};
 use crate::record::Record;
+use crate::{codec, gate};
 
 /// The longest wait for a leader, and for each of its responses.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,6 +72,24 @@ pub enum AdminError {
     /// A data directory cannot be used.
     #[error(transparent)]
     DataDir(Box<dyn Error + Send + Sync>),
+    /// A scan or a feed has met a state that this program cannot decode.
+    #[error("the state of {type_name} {key:?} cannot be read: {reason}")]
+    State { type_name: String, key: String, reason: String },
+    /// Another consumer has opened the feed since this one did.
+    #[error("another consumer has opened the feed {name:?}: a feed has one consumer at a time")]
+    FeedTakenOver { name: String },
+}
+
+/// The work that waits in a cluster, as of the last few seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// The age of the oldest undelivered post. It is zero if there is none.
+    pub oldest_post: Duration,
+    /// The size of all idempotency keys, with their answers.
+    pub idempotency_key_bytes: u64,
+    /// The change feeds.
+    pub feeds: Vec<FeedInfo>,
 }
 
 /// What is stored about an entity.
@@ -104,7 +128,7 @@ pub struct DeadLetter {
 pub struct RetriedLetters {
     /// The number of dead letters that are posts again.
     pub retried: u64,
-    /// The number of those that stay, since they have crashed a process or are applied in part.
+    /// The number of those that stay, since they have crashed a process, are applied in part, or were reported as failed.
     pub skipped: u64,
 }
 
@@ -113,6 +137,11 @@ pub struct RetriedLetters {
 pub struct Encoded(Bytes);
 
 impl Encoded {
+    /// The version and the state of a record, with the fields that its writer has not known.
+    fn state_of(record: &Record) -> Option<(u32, Encoded)> {
+        record.state.as_ref().map(|(version, bytes)| (*version, Encoded(record.unknown_fields.merge_into(bytes))))
+    }
+
     /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
@@ -151,6 +180,14 @@ impl EntityAdmin {
         }
     }
 
+    /// The age of the oldest post, the size of the idempotency keys, and the lags of the feeds.
+    pub async fn backlog(&self) -> Result<Backlog, AdminError> {
+        match self.ask(&AdminRequest::Backlog).await? {
+            AdminResponse::Backlog(backlog) => Ok(backlog),
+            _ => Err(AdminError::Interrupted),
+        }
+    }
+
     /// The keys of a type that have a state or a reminder, in the order of their bytes. A key that is created or deleted
     /// meanwhile may be missing.
     pub fn keys(&self, type_name: &str) -> BoxStream<'static, Result<String, AdminError>> {
@@ -172,8 +209,8 @@ impl EntityAdmin {
         };
         let unreadable = |why| AdminError::Refused(format!("the entity's record cannot be read, only deleted: {why}"));
         let record = row.map(|row| Record::decode(&row)).transpose().map_err(unreadable)?.unwrap_or_default();
+        let state = Encoded::state_of(&record);
         let reminders: Vec<_> = record.reminders.into_iter().map(|it| (it.name, system_time(it.due_ms))).collect();
-        let state = record.state.map(|(version, bytes)| (version, Encoded(record.unknown_fields.merge_into(&bytes))));
         Ok((state.is_some() || !reminders.is_empty()).then_some(StoredEntity { state, reminders }))
     }
 
@@ -196,7 +233,7 @@ impl EntityAdmin {
         )
     }
 
-    /// Delivers a dead letter to its entity again, as a post. Returns false if there is none with this id.
+    /// Delivers a dead letter to its entity again, as a post with the same [id](crate::Context::message_id). Returns false if there is none with this id.
     pub async fn retry(&self, id: &str) -> Result<bool, AdminError> {
         self.remove_dead_letter(id, true).await
     }
@@ -264,6 +301,19 @@ impl EntityAdmin {
         receive(&mut self.open(request).await?).await
     }
 
+    /// As [`ask`](EntityAdmin::ask), for a request that can be repeated if its leader is lost.
+    async fn ask_until_answered(&self, request: &AdminRequest) -> Result<AdminResponse, AdminError> {
+        let mut deadline = None;
+        loop {
+            match self.ask(request).await {
+                Err(AdminError::Interrupted) if Instant::now() < *deadline.get_or_insert(Instant::now() + TIMEOUT) => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
     async fn open(&self, request: &AdminRequest) -> Result<Connection, AdminError> {
         let deadline = Instant::now() + TIMEOUT;
         let mut connection = loop {
@@ -275,6 +325,9 @@ impl EntityAdmin {
                 }
             }
         };
+        if let Some(feature) = request.new_feature().filter(|_| connection.protocol < gate::PROTOCOL) {
+            return Err(AdminError::Unavailable(gate::old_leader_error(feature)));
+        }
         connection.sink.send(encode_row(request).unwrap_or_default()).await.map_err(|()| AdminError::Interrupted)?;
         Ok(connection)
     }
@@ -296,17 +349,16 @@ fn entity_id(type_name: &str, key: &str) -> EntityId {
     EntityId { type_name: type_name.to_owned().into(), key: key.into() }
 }
 
-fn system_time(unix_ms: u64) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
-}
-
 fn dead_letter((id, letter): (MessageId, StoredDeadLetter)) -> DeadLetter {
     DeadLetter {
         id: id.to_string(),
         type_name: letter.entity.type_name.into_owned(),
         key: letter.entity.key.to_string(),
         name: letter.content.name().to_owned(),
-        message: if let Content::Message { payload, .. } = letter.content { Some(Encoded(payload)) } else { None },
+        message: match letter.content {
+            Content::Message { payload, .. } => Some(Encoded(payload.slice_ref(Envelope::open(&payload).0))),
+            Content::Reminder { .. } | Content::Discarded { .. } => None,
+        },
         reason: letter.reason,
         time: system_time(letter.at_ms),
     }

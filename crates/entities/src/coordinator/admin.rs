@@ -1,83 +1,39 @@
-//! Serves the [requests of operators](crate::admin). Those that need the table are jobs of the writer, which runs them
-//! between two rounds, so they see all committed changes and none in part.
+//! Serves the [requests of operators](crate::admin). Most are jobs of the writer, which runs them between two rounds, so
+//! they see all committed changes and none in part. Scans and the batches of feeds are read beside it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::protocol::{EntityHost, EntityOverview, EntityTypeOverview};
-use starling_quorum::backup::{BackupPart, final_parts, lineage_row};
-use starling_quorum::{Row, TableError, TableWrite};
+use starling_quorum::backup::{BackupPart, final_parts};
+use starling_quorum::{Row, TableWrite};
 use tokio::sync::oneshot;
 
 use super::Coordinator;
-use super::writer::Writer;
+use super::backups::BackupProgress;
+use super::writer::{Writer, create_table};
+use crate::admin::Backlog;
 use crate::admin::wire::{AdminRequest, AdminResponse, Refusal};
 use crate::environment::Connection;
-use crate::error::EntityError;
-use crate::ids::{EntityId, KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, shard_of};
-use crate::mail::{Content, DEAD_LETTERS, MailChange, StoredDeadLetter, dead_letter_key, encode_row, id_in};
-use crate::record::{DAMAGED_RECORD, DUE_PREFIX, Record, due_bound, due_key, parse_due_key, record_key, type_end};
+use crate::gate::Feature;
+use crate::ids::{EntityId, KEY_BYTES_MAX, NAME_BYTES_MAX, shard_of};
+use crate::mail::encode_row;
+use crate::record::{DUE_PREFIX, Record, due_bound, due_key, parse_due_key, record_key, type_end};
 use crate::session::SILENCE_TIMEOUT;
 
 /// The size of the rows that one job reads.
-const PAGE_BYTES: usize = 1024 * 1024;
-/// The size of the changes by which a backup may fall behind.
-const BACKLOG_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// The type and key that send retried dead letters, which thereby keep their order. No type has this name.
-const OPERATOR: (&str, &str) = ("", "");
+pub(super) const PAGE_BYTES: usize = 1024 * 1024;
 
-type Answer = Result<AdminResponse, Refusal>;
+pub(super) type Answer = Result<AdminResponse, Refusal>;
 
 /// A request that waits for the writer.
 pub(super) struct AdminJob {
     request: AdminRequest,
     backup: Arc<Mutex<BackupProgress>>,
     answer: oneshot::Sender<Answer>,
-}
-
-/// A backup copies the table page by page, and again each row that changes after its page. It ends when no row is left,
-/// so it has the table of that moment.
-#[derive(Default)]
-pub(super) struct BackupProgress {
-    /// The last key that was copied. `None` before the first page.
-    copied: Option<Bytes>,
-    has_all_pages: bool,
-    changes: BTreeMap<Bytes, Option<Bytes>>,
-    /// The size of `changes`. Above the limit it stays, and nothing is recorded any more.
-    backlog_bytes: usize,
-    ledger: Option<Arc<starling_core::protocol::LedgerState>>,
-}
-
-fn size_of_write(key: &Bytes, value: Option<&Bytes>) -> usize {
-    key.len() + value.map_or(0, Bytes::len)
-}
-
-impl BackupProgress {
-    /// Notes committed writes.
-    pub(super) fn record(&mut self, writes: &[TableWrite]) {
-        for (key, value) in writes {
-            if self.backlog_bytes <= BACKLOG_BYTES_MAX && (self.has_all_pages || Some(key) <= self.copied.as_ref()) {
-                self.backlog_bytes += size_of_write(key, value.as_ref());
-                let replaced = self.changes.insert(key.clone(), value.clone());
-                self.backlog_bytes -= replaced.map_or(0, |value| size_of_write(key, value.as_ref()));
-            }
-        }
-    }
-
-    /// Takes more changes than a round usually makes.
-    fn take_changes(&mut self) -> Vec<TableWrite> {
-        let (mut writes, rest_bytes) = (Vec::new(), self.backlog_bytes.saturating_sub(4 * PAGE_BYTES));
-        while self.backlog_bytes > rest_bytes
-            && let Some((key, value)) = self.changes.pop_first()
-        {
-            self.backlog_bytes -= size_of_write(&key, value.as_ref());
-            writes.push((key, value));
-        }
-        writes
-    }
 }
 
 impl Coordinator {
@@ -89,12 +45,7 @@ impl Coordinator {
             let mut send = async |answer: &Answer| connection.sink.send(encode_row(answer)?).await.ok();
             self.is_serving.cancelled().await;
             loop {
-                let (answer, answered) = oneshot::channel();
-                self.admin_jobs
-                    .send(AdminJob { request: request.clone(), backup: Arc::clone(&backup), answer })
-                    .await
-                    .ok()?;
-                let answer = answered.await.ok()?;
+                let answer = self.answer(&request, &backup).await?;
                 send(&answer).await?;
                 let ledger = backup.lock().ledger.take();
                 if let Some(ledger) = ledger {
@@ -111,6 +62,49 @@ impl Coordinator {
             tokio::time::timeout(4 * SILENCE_TIMEOUT, connection.stream.next()).await.ok()?
         };
         self.ended.run_until_cancelled(serve).await;
+    }
+
+    /// `None` if this node no longer leads.
+    async fn answer(&self, request: &AdminRequest, backup: &Arc<Mutex<BackupProgress>>) -> Option<Answer> {
+        let answer = match request {
+            AdminRequest::Backlog => Ok(AdminResponse::Backlog(self.backlog().unwrap_or_default())),
+            AdminRequest::Scan { type_name, .. } if type_name.is_empty() || type_name.len() > NAME_BYTES_MAX => {
+                Err(Refusal(format!("a type's name has 1 to {NAME_BYTES_MAX} bytes")))
+            }
+            AdminRequest::Scan { type_name, range, has_records } => {
+                self.scan(type_name, range, *has_records).await.map(AdminResponse::Scanned).map_err(Refusal::from)
+            }
+            AdminRequest::Feeds => self.count_pending().await.map(AdminResponse::Feeds).map_err(Refusal::from),
+            AdminRequest::ReadFeed(name, consumer) => {
+                self.read_feed(name, *consumer).await.map(AdminResponse::FeedRead)
+            }
+            AdminRequest::OpenFeed(_) => match self.require(Feature::ChangeFeeds).await {
+                Ok(()) => return self.run_job(request, backup).await,
+                Err(reason) => Err(Refusal(reason)),
+            },
+            _ => return self.run_job(request, backup).await,
+        };
+        self.wait_for_lease().await;
+        Some(answer)
+    }
+
+    async fn run_job(&self, request: &AdminRequest, backup: &Arc<Mutex<BackupProgress>>) -> Option<Answer> {
+        let (answer, answered) = oneshot::channel();
+        self.admin_jobs.send(AdminJob { request: request.clone(), backup: Arc::clone(backup), answer }).await.ok()?;
+        answered.await.ok()
+    }
+
+    /// `None` while the hosts are still joining this leader.
+    pub(crate) fn backlog(&self) -> Option<Backlog> {
+        self.is_serving.is_cancelled().then_some(())?;
+        let state = self.state.lock();
+        let age_ms =
+            state.now_ms().zip(state.mail.oldest_post_ms).map_or(0, |(now, stored)| now.saturating_sub(stored));
+        Some(Backlog {
+            oldest_post: Duration::from_millis(age_ms),
+            idempotency_key_bytes: state.keys.bytes,
+            feeds: state.feeds.list(),
+        })
     }
 
     /// The report for operators. `None` while the hosts are still joining this leader.
@@ -145,11 +139,15 @@ impl Coordinator {
 impl Writer<'_> {
     /// Runs a job. `None` if this node no longer leads.
     pub(super) async fn run_admin_job(&mut self, job: AdminJob) -> Option<()> {
-        self.wait_for_lease().await;
+        self.coordinator.wait_for_lease().await;
+        let is_feed_change = job.request.new_feature().is_some();
         let mut writes = Vec::new();
         let answer = self.prepare(job.request, &job.backup, &mut writes).await;
         self.commit(writes).await?;
-        self.wait_for_lease().await;
+        if is_feed_change {
+            self.coordinator.feeds_changed.notify_waiters();
+        }
+        self.coordinator.wait_for_lease().await;
         // An error means that the operator has gone.
         let _ = job.answer.send(answer);
         Some(())
@@ -188,13 +186,7 @@ impl Writer<'_> {
             }
             AdminRequest::Show(entity) => Ok(AdminResponse::Record(self.get(checked_record_key(&entity)?).await?)),
             AdminRequest::Delete(entity) => self.delete(&entity, writes).await.map(AdminResponse::Done),
-            AdminRequest::DeadLetters { after } => {
-                let (rows, limit) = self.scan(dead_letter_key(after), Bytes::from_static(DEAD_LETTERS.1)).await?;
-                Ok(AdminResponse::DeadLetters(
-                    rows.iter().filter_map(decode_dead_letter).collect(),
-                    limit.and_then(|key| id_in(&key)),
-                ))
-            }
+            AdminRequest::DeadLetters { after } => self.list_dead_letters(after).await,
             AdminRequest::RemoveDeadLetter { id, must_retry } => {
                 self.remove_dead_letter(id, must_retry, writes).await.map(AdminResponse::Done)
             }
@@ -203,13 +195,28 @@ impl Writer<'_> {
                 coordinator.wake.notify_one();
                 Ok(AdminResponse::Done(true))
             }
+            AdminRequest::OpenFeed(name) => {
+                let not_leader = || Err("the leader was lost: try again".to_owned());
+                create_table(coordinator).await.unwrap_or_else(not_leader).map_err(Refusal)?;
+                coordinator.state.lock().feeds.open(name, writes).map(AdminResponse::FeedOpened)
+            }
+            AdminRequest::AcknowledgeFeed(receipt) => {
+                coordinator.acknowledge(receipt, writes).await.map(AdminResponse::Done)
+            }
+            AdminRequest::RemoveFeed(name) => {
+                Ok(AdminResponse::Done(coordinator.state.lock().feeds.remove(&name, writes)))
+            }
+            AdminRequest::Backlog | AdminRequest::Scan { .. } | AdminRequest::Feeds | AdminRequest::ReadFeed(..) => {
+                unreachable!("`Coordinator::answer` serves reads itself")
+            }
             AdminRequest::Backup => {
                 self.continue_backup(backup).await.map(|rows| AdminResponse::Backup(BackupPart::Rows(rows)))
             }
         }
     }
 
-    /// Deletes a state and its reminders, and returns whether there were any. The receipts stay.
+    /// Deletes a state and its reminders, and returns whether there were any. What keeps messages from being
+    /// applied twice stays.
     async fn delete(&self, entity: &EntityId, writes: &mut Vec<TableWrite>) -> Result<bool, Refusal> {
         let key = checked_record_key(entity)?;
         let Some(row) = self.get(key.clone()).await? else { return Ok(false) };
@@ -219,7 +226,7 @@ impl Writer<'_> {
             Ok(stored) if stored.state.is_none() && stored.reminders.is_empty() => return Ok(false),
             Ok(stored) => {
                 writes.extend(stored.due_ms().map(|due_ms| (due_key(due_ms), None)));
-                record.receipts = stored.receipts;
+                (record.receipts, record.committed_posts) = (stored.receipts, stored.committed_posts);
             }
             Err(_) => {
                 let mut after = Some(Bytes::from_static(DUE_PREFIX));
@@ -240,108 +247,20 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    async fn remove_dead_letter(
-        &self,
-        id: MessageId,
-        must_retry: bool,
-        writes: &mut Vec<TableWrite>,
-    ) -> Result<bool, Refusal> {
-        let Some(row) = self.get(dead_letter_key(id)).await? else { return Ok(false) };
-        let state = &mut *self.coordinator.state.lock();
-        if must_retry {
-            let letter: StoredDeadLetter = postcard::from_bytes(&row).map_err(|error| Refusal(error.to_string()))?;
-            if let Content::Discarded { .. } = letter.content {
-                return Err(Refusal(
-                    "it cannot be retried: it was too large to keep, or is applied in part".to_owned(),
-                ));
-            }
-            writes.push(state.write_mail(OPERATOR, &MailChange::Post(letter.entity, letter.content)));
-        }
-        writes.push(state.mail.remove_dead_letter(id));
-        Ok(true)
-    }
-
-    /// Retries the failed posts in a page of dead letters. Those that fail again get ids after `until`.
-    async fn retry_dead_letters(
-        &self,
-        type_name: Option<&str>,
-        after: MessageId,
-        until: MessageId,
-        writes: &mut Vec<TableWrite>,
-    ) -> Answer {
-        let (rows, limit) = self.scan(dead_letter_key(after), Bytes::from_static(DEAD_LETTERS.1)).await?;
-        let state = &mut *self.coordinator.state.lock();
-        // A letter has only the text of its error.
-        let crash_prefix = EntityError::Crashed(String::new()).to_string();
-        let (mut retried, mut skipped) = (0, 0);
-        for (id, letter) in rows.iter().filter_map(decode_dead_letter) {
-            if id > until || type_name.is_some_and(|name| name != letter.entity.type_name) {
-                continue;
-            }
-            if !matches!(letter.content, Content::Message { .. }) || letter.reason.starts_with(&crash_prefix) {
-                skipped += 1;
-                continue;
-            }
-            writes.push(state.write_mail(OPERATOR, &MailChange::Post(letter.entity, letter.content)));
-            writes.push(state.mail.remove_dead_letter(id));
-            retried += 1;
-        }
-        let next = limit.and_then(|key| id_in(&key)).filter(|next| *next < until);
-        Ok(AdminResponse::Retried { retried, skipped, next, until })
-    }
-
-    /// The next rows of a backup. With the last ones, it gets the ledger.
-    async fn continue_backup(&mut self, backup: &Arc<Mutex<BackupProgress>>) -> Result<Vec<TableWrite>, Refusal> {
-        let (mut rows, next_page) = {
-            let mut progress = backup.lock();
-            if progress.backlog_bytes > BACKLOG_BYTES_MAX {
-                return Err(Refusal(
-                    "the entities change faster than the backup is written: use a faster link or disk".to_owned(),
-                ));
-            }
-            if progress.copied.is_none() {
-                self.backups.push(Arc::downgrade(backup));
-            }
-            let copied = progress.copied.get_or_insert_default().clone();
-            let rows = progress.take_changes();
-            (rows, Some(copied).filter(|_| !progress.has_all_pages && progress.changes.is_empty()))
-        };
-        if let Some(after) = next_page {
-            let (page, limit) = self.scan(after, Bytes::from_static(&[u8::MAX])).await?;
-            rows.extend(page.into_iter().map(|(key, value)| (key, Some(value))));
-            let mut progress = backup.lock();
-            (progress.has_all_pages, progress.copied) = (limit.is_none(), limit.or(Some(Bytes::new())));
-        }
-        let mut progress = backup.lock();
-        if progress.has_all_pages && progress.changes.is_empty() {
-            rows.extend(self.coordinator.quorum.lineage().map(lineage_row));
-            progress.ledger = Some(self.coordinator.quorum.ledger());
-        }
-        Ok(rows)
-    }
-
-    async fn get(&self, key: Bytes) -> Result<Option<Bytes>, Refusal> {
+    pub(super) async fn get(&self, key: Bytes) -> Result<Option<Bytes>, Refusal> {
         if !self.coordinator.quorum.ledger().has_table() {
             return Ok(None);
         }
-        match self.coordinator.quorum.read_table(vec![key], 0).await {
-            Ok(mut values) => Ok(values.pop().flatten()),
-            // An operator must be able to delete it.
-            Err(TableError::Damaged(_)) => Ok(Some(Bytes::from_static(DAMAGED_RECORD))),
-            Err(error) => Err(Refusal(error.to_string())),
-        }
+        // An operator must be able to delete a damaged record.
+        Ok(self.coordinator.read_records(vec![key], 0).await?.pop().flatten())
     }
 
-    async fn scan(&self, after: Bytes, end: Bytes) -> Result<(Vec<Row>, Option<Bytes>), Refusal> {
+    pub(super) async fn scan(&self, after: Bytes, end: Bytes) -> Result<(Vec<Row>, Option<Bytes>), Refusal> {
         if !self.coordinator.quorum.ledger().has_table() {
             return Ok(Default::default());
         }
-        self.coordinator.quorum.scan_table(after, end, PAGE_BYTES).await.map_err(|error| Refusal(error.to_string()))
+        self.coordinator.quorum.scan_table(after, end, PAGE_BYTES).await.map_err(Refusal::from)
     }
-}
-
-fn decode_dead_letter((key, value): &Row) -> Option<(MessageId, StoredDeadLetter)> {
-    Some((id_in(key)?, postcard::from_bytes(value).ok()?))
 }
 
 fn checked_record_key(entity: &EntityId) -> Result<Bytes, Refusal> {

@@ -3,18 +3,27 @@
 //! - `placement`: the owners of shards. `writer`: their loads and commits. `reminders`: wakes entities.
 //! - `versions`: the hosted version of each type. `post_office`: posts and dead letters. `admin`: requests of operators.
 //! - `rollouts`: types with hosts of several versions. `timekeeper`: the cluster's time. `pause`: the leader's stop.
+//! - `keys`: idempotency keys. `scans`, `feeds`: reading many states. `gate`: the first use of protocol 16.
+//! - `dead_letters`, `backups`: jobs of operators.
 
 mod admin;
+mod backups;
+mod dead_letters;
+pub(crate) mod feeds;
+mod gate;
+mod keys;
 mod pause;
 mod placement;
 pub(crate) mod post_office;
 mod reminders;
 mod rollouts;
+mod scans;
 pub(crate) mod timekeeper;
 pub(crate) mod versions;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -25,26 +34,29 @@ use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
 use starling_core::protocol::EntityLoad;
-use starling_quorum::{Quorum, TableError, View};
+use starling_quorum::{Quorum, View};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::admin::AdminJob;
+use self::feeds::{FEED_KEYS, Feeds};
+use self::keys::KeyTotal;
 use self::placement::Placement;
 use self::post_office::PostOffice;
 use self::timekeeper::Timekeeper;
 use self::versions::{VERSION_KEYS, Versions};
 use self::writer::QueuedBatch;
 use crate::environment::Connection;
-use crate::ids::{EntityId, NAME_BYTES_MAX, SHARDS, shard_of};
+use crate::idempotency::TOTAL_KEY;
+use crate::ids::{EntityId, MessageId, NAME_BYTES_MAX, SHARDS, shard_of};
 use crate::mail::COUNTS_KEY;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::roster::Roster;
 use crate::session::SILENCE_TIMEOUT;
 use crate::topics::FILTER_BYTES;
-use crate::wire::{self, BatchMail, FromCoordinator, Join, MailState, ToCoordinator};
+use crate::wire::{self, Batch, BatchMail, FromCoordinator, Join, MailState, ToCoordinator};
 
 /// The time after which a [lease](crate::session::LEASE) has ended even by a slow clock. A new coordinator waits this
 /// long for the leases of its predecessor. The nodes join meanwhile.
@@ -100,6 +112,8 @@ impl Coordinators {
             batches,
             admin_jobs,
             metadata_changed: Notify::new(),
+            feeds_changed: Notify::new(),
+            gate: tokio::sync::Mutex::default(),
             is_serving: CancellationToken::new(),
             ended: CancellationToken::new(),
         });
@@ -129,6 +143,10 @@ pub(crate) struct Coordinator {
     admin_jobs: mpsc::Sender<AdminJob>,
     /// Signals that the writer has rows of versions or counts to write.
     metadata_changed: Notify,
+    /// Wakes the consumers of feeds.
+    feeds_changed: Notify,
+    /// Held while the first use of protocol 16 is checked and recorded.
+    gate: tokio::sync::Mutex<()>,
     /// Cancelled once the first routes are published.
     is_serving: CancellationToken,
     ended: CancellationToken,
@@ -138,6 +156,8 @@ struct State {
     placement: Placement,
     versions: Versions,
     mail: PostOffice,
+    keys: KeyTotal,
+    feeds: Feeds,
     timekeeper: Timekeeper,
     /// What the nodes were last told about each other.
     roster: Roster,
@@ -151,6 +171,8 @@ struct State {
     filters_version: u64,
     /// The nodes whose filters have changed since the last update.
     changed_filters: BTreeSet<NodeId>,
+    /// The time since which nodes hold back their work, because the leader is about to stop.
+    held_since: Option<Instant>,
     /// Set when the leader is about to stop. Until then, no shard is served.
     paused_until: Option<Instant>,
 }
@@ -173,6 +195,8 @@ struct Member {
     mail_state: Option<MailState>,
     /// Its last report, indexed as its types.
     loads: Vec<EntityLoad>,
+    /// True while the node holds back its work.
+    is_held: bool,
     /// True from the request to hold back calls until the node reports that its earlier ones are answered.
     has_open_calls: bool,
 }
@@ -180,6 +204,7 @@ struct Member {
 /// One session.
 struct Peer {
     node: NodeId,
+    protocol: u32,
     /// The names of the node's types, to which its fences refer.
     type_names: Vec<String>,
     /// True while a batch of the session is unanswered.
@@ -209,6 +234,7 @@ impl Coordinator {
                 () = reminders::run(&self) => {}
                 () = reminders::correct_distant(&self) => {}
                 () = post_office::run(&self) => {}
+                () = feeds::reading::count_lags(&self) => {}
             }
         };
         tokio::select! {
@@ -219,15 +245,20 @@ impl Coordinator {
         self.ended.cancel();
     }
 
-    async fn load_metadata(&self) -> Result<(), TableError> {
+    async fn load_metadata(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
         if !self.quorum.ledger().has_table() {
             return Ok(());
         }
         let (after, end) = (Bytes::from_static(VERSION_KEYS.0), Bytes::from_static(VERSION_KEYS.1));
         let (versions, _) = self.quorum.scan_table(after, end, usize::MAX).await?;
+        let (after, end) = (Bytes::from_static(FEED_KEYS.0), Bytes::from_static(FEED_KEYS.1));
+        let (feeds, _) = self.quorum.scan_table(after, end, usize::MAX).await?;
         let counts = self.quorum.read_table(vec![Bytes::from_static(COUNTS_KEY)], 0).await?;
+        let key_total = self.quorum.read_table(vec![Bytes::from_static(TOTAL_KEY)], 0).await?;
         let voters = self.quorum.view().borrow().voters.clone();
         let mut state = self.state.lock();
+        state.feeds.load(&feeds)?;
+        key_total.iter().flatten().for_each(|row| state.keys.load(row));
         state.versions.load(&versions, &voters);
         counts.iter().flatten().for_each(|row| state.mail.load(row));
         Ok(())
@@ -256,6 +287,7 @@ impl Coordinator {
                 if has_leader_lease && state.now_ms().is_some() {
                     state.versions.update(&state.placement.hosts, &voters, now);
                     state.expire_members(now);
+                    state.expire_hold(now);
                     state.placement.is_paused = state.paused_until.is_some_and(|end| now < end);
                     state.publish();
                     self.answer_pings(state, None);
@@ -288,7 +320,7 @@ impl Coordinator {
     /// Serves a session until it closes or the term ends.
     pub(crate) async fn serve(self: Arc<Coordinator>, node: NodeId, connection: Connection) {
         let outbox = Arc::new(Outbox::default());
-        let receive = self.receive(node, &outbox, connection.stream);
+        let receive = self.receive(node, connection.protocol, &outbox, connection.stream);
         let receive = async { self.ended.run_until_cancelled(receive).await? };
         outbox.serve(connection.sink, receive).await;
         let mut state = self.state.lock();
@@ -299,23 +331,30 @@ impl Coordinator {
     }
 
     /// Returns when the session is closed, malformed or expired.
-    async fn receive(&self, node: NodeId, outbox: &Arc<Outbox>, mut stream: BoxStream<'static, Bytes>) -> Option<()> {
+    async fn receive(
+        self: &Arc<Coordinator>,
+        node: NodeId,
+        protocol: u32,
+        outbox: &Arc<Outbox>,
+        mut stream: BoxStream<'static, Bytes>,
+    ) -> Option<()> {
         let mut peer = None;
         loop {
             let frame = timeout(CLOSE_TIMEOUT, stream.next()).await.ok()??;
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 match (wire::take_item(&mut rest)?, &peer) {
-                    (ToCoordinator::Join(join), None) => peer = Some(self.join(node, outbox, join)?),
+                    (ToCoordinator::Join(join), None) => peer = Some(self.join(node, protocol, outbox, join)?),
                     (ToCoordinator::Batch(batch), Some(peer)) => {
-                        self.batches
-                            .send(QueuedBatch::new(Arc::clone(peer), batch, BatchMail::default())?)
-                            .await
-                            .ok()?;
+                        self.queue_batch(peer, batch, BatchMail::default(), Vec::new()).await?;
                     }
                     (ToCoordinator::MailBatch(batch, mail), Some(peer)) => {
-                        self.batches.send(QueuedBatch::new(Arc::clone(peer), batch, mail)?).await.ok()?;
+                        self.queue_batch(peer, batch, mail, Vec::new()).await?;
                     }
+                    (ToCoordinator::KeyBatch(batch, mail, keys), Some(peer)) => {
+                        self.queue_batch(peer, batch, mail, keys).await?;
+                    }
+                    (ToCoordinator::Require(feature), Some(peer)) => self.answer_requirement(peer, feature),
                     (item, Some(peer)) => self.handle(peer, item)?,
                     (_, None) => return None,
                 }
@@ -323,14 +362,27 @@ impl Coordinator {
         }
     }
 
-    fn join(&self, node: NodeId, outbox: &Arc<Outbox>, join: Join) -> Option<Arc<Peer>> {
+    async fn queue_batch(&self, peer: &Arc<Peer>, batch: Batch, mail: BatchMail, keys: Vec<MessageId>) -> Option<()> {
+        self.batches.send(QueuedBatch::new(Arc::clone(peer), batch, mail, keys)?).await.ok()
+    }
+
+    fn join(&self, node: NodeId, protocol: u32, outbox: &Arc<Outbox>, join: Join) -> Option<Arc<Peer>> {
         let is_valid = join.types.len() <= TYPES_MAX
             && join.claims.len() <= join.types.len() * SHARDS
             && join.types.iter().all(|(name, _)| name.len() <= NAME_BYTES_MAX);
         is_valid.then_some(())?;
         let type_names = join.types.iter().map(|(name, _)| name.clone()).collect();
-        let peer = Arc::new(Peer { node, type_names, has_batch: AtomicBool::new(false), outbox: Arc::clone(outbox) });
+        let peer = Arc::new(Peer {
+            node,
+            protocol,
+            type_names,
+            has_batch: AtomicBool::new(false),
+            outbox: Arc::clone(outbox),
+        });
         let mut state = self.state.lock();
+        if protocol < crate::gate::PROTOCOL && self.is_gate_open() {
+            return None;
+        }
         if state.placement.count_types_with(&join) > TYPES_MAX {
             tracing::warn!(%node, "a node is refused: the cluster would have more than {TYPES_MAX} types of entities");
             return None;
@@ -347,6 +399,7 @@ impl Coordinator {
             awaited_filters: None,
             mail_state: None,
             loads: Vec::new(),
+            is_held: false,
             has_open_calls: false,
         };
         state.members.insert(node, member);
@@ -372,6 +425,9 @@ impl Coordinator {
             ToCoordinator::Released(fence) => {
                 state.placement.release(peer.node, peer.type_names.get(fence.type_index as usize)?, fence);
             }
+            ToCoordinator::Draining(fence) => {
+                state.placement.drain(peer.node, peer.type_names.get(fence.type_index as usize)?, fence);
+            }
             ToCoordinator::Clock(report) => {
                 state.timekeeper.record(peer.node, report, Instant::now());
                 return Some(());
@@ -389,7 +445,14 @@ impl Coordinator {
                 member.loads = Some(loads).filter(|loads| loads.len() == peer.type_names.len())?;
                 return Some(());
             }
+            ToCoordinator::BusyShards(shards) => {
+                let is_valid = shards.len() <= peer.type_names.len() * SHARDS;
+                state.placement.hosts.get_mut(&peer.node).filter(|_| is_valid)?.busy_shards = shards;
+                return Some(());
+            }
             ToCoordinator::Subscribe(_)
+            | ToCoordinator::Require(_)
+            | ToCoordinator::KeyBatch(..)
             | ToCoordinator::Join(_)
             | ToCoordinator::Batch(_)
             | ToCoordinator::MailBatch(..) => return None,
@@ -405,6 +468,8 @@ impl State {
             placement: Placement::new(term.0),
             versions: Versions::new(founded),
             mail: PostOffice::new(term.0),
+            keys: KeyTotal::default(),
+            feeds: Feeds::new(founded, term),
             timekeeper: Timekeeper::new(node.environment.node(), node.clock.now_ms(), Instant::now()),
             roster: Roster::default(),
             handed_over: Vec::new(),
@@ -412,6 +477,7 @@ impl State {
             members: BTreeMap::new(),
             filters_version: 0,
             changed_filters: BTreeSet::new(),
+            held_since: None,
             paused_until: None,
         }
     }

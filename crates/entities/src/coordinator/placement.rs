@@ -33,6 +33,8 @@ pub(super) struct HostInfo {
     pub(super) types: Vec<(String, u32)>,
     pub(super) is_connected: bool,
     pub(super) is_leaving: bool,
+    /// The index of a type and a shard, for each shard that has a slow handler. They are sorted.
+    pub(super) busy_shards: Vec<(u32, u8)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,11 @@ impl HostInfo {
     pub(super) fn offered_version(&self, type_name: &str) -> Option<u32> {
         let version = self.types.iter().find(|(name, _)| name == type_name).map(|(_, version)| *version);
         version.filter(|_| self.is_connected && !self.is_leaving)
+    }
+
+    fn is_busy(&self, type_name: &str, shard: u8) -> bool {
+        let type_index = self.types.iter().position(|(name, _)| name == type_name);
+        type_index.is_some_and(|index| self.busy_shards.binary_search(&(index as u32, shard)).is_ok())
     }
 }
 
@@ -82,7 +89,10 @@ impl Placement {
         for (name, _) in &join.types {
             self.types.entry(name.clone()).or_insert_with(|| vec![None; SHARDS]);
         }
-        self.hosts.insert(node, HostInfo { types: join.types, is_connected: true, is_leaving: false });
+        self.hosts.insert(
+            node,
+            HostInfo { types: join.types, is_connected: true, is_leaving: false, busy_shards: Vec::new() },
+        );
     }
 
     pub(super) fn leave(&mut self, node: NodeId) {
@@ -106,6 +116,17 @@ impl Placement {
             && let Some(owners) = self.types.get_mut(type_name)
         {
             owners[usize::from(fence.shard)] = None;
+            self.changed.insert(type_name.to_owned());
+        }
+    }
+
+    /// Notes that an owner has started to drain a shard by itself.
+    pub(super) fn drain(&mut self, node: NodeId, type_name: &str, fence: Fence) {
+        if self.is_owner(node, type_name, fence)
+            && let Some(owner) =
+                self.types.get_mut(type_name).and_then(|owners| owners[usize::from(fence.shard)].as_mut())
+        {
+            owner.is_draining = true;
             self.changed.insert(type_name.to_owned());
         }
     }
@@ -204,16 +225,21 @@ fn rebalance_type(
         *owner = Some(Owner { node: *node, epoch: *last_epoch, version, is_draining: false, is_borrower: false });
     }
     if owners.iter().flatten().all(|owner| !owner.is_draining) {
-        start_moves(owners, loads);
+        start_moves(owners, loads, |node, shard| hosts.get(&node).is_some_and(|host| host.is_busy(name, shard)));
     }
 }
 
-fn start_moves(owners: &mut [Option<Owner>], mut loads: BTreeMap<NodeId, usize>) {
+/// Idle shards move first, since all entities of a shard wait until its handlers have finished.
+fn start_moves(owners: &mut [Option<Owner>], mut loads: BTreeMap<NodeId, usize>, is_busy: impl Fn(NodeId, u8) -> bool) {
     for _ in 0..MOVES_MAX {
         let by_load = || loads.iter().map(|(node, load)| (*load, *node));
         let Some(((most, source), (least, target))) = by_load().max().zip(by_load().min()) else { return };
-        let mut movable = owners.iter_mut().flatten().filter(|owner| owner.node == source && !owner.is_draining);
-        let Some(owner) = movable.next().filter(|_| most > least + 1) else { return };
+        if most <= least + 1 {
+            return;
+        }
+        let owned = (0..=u8::MAX).zip(owners.iter_mut()).filter_map(|(shard, owner)| Some((shard, owner.as_mut()?)));
+        let movable = owned.filter(|(_, owner)| owner.node == source && !owner.is_draining);
+        let Some((_, owner)) = movable.min_by_key(|(shard, _)| is_busy(source, *shard)) else { return };
         owner.is_draining = true;
         loads.extend([(source, most - 1), (target, least + 1)]);
     }
@@ -278,6 +304,18 @@ mod tests {
         placement.leave(node(1));
         assert_eq!((settle(&mut placement), loads(&placement)), (vec![86], [0, 128, 128]));
         assert_eq!(placement.rebalance(|_| 1), []);
+    }
+
+    #[test]
+    fn idle_shards_move_before_busy_ones() {
+        let mut placement = Placement::new(1);
+        placement.join(node(1), join(1, Vec::new()));
+        settle(&mut placement);
+        placement.hosts.get_mut(&node(1)).unwrap().busy_shards = (0..100).map(|shard| (0, shard)).collect();
+        placement.join(node(2), join(1, Vec::new()));
+        settle(&mut placement);
+        assert_eq!(loads(&placement), [128, 128, 0]);
+        assert!(fences(&placement, |owner| owner.node == node(2)).iter().all(|(_, fence)| fence.shard >= 100));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use starling_quorum::{Quorum, Row, TableError, TableWrite};
 use tokio::time::sleep;
 
 use super::Coordinator;
-use crate::ids::{EntityId, Epoch, MessageId, hash};
+use crate::ids::{EntityId, MessageId, hash};
 use crate::mail::{
     COUNTS_KEY, INBOXES, LETTERS_MAX, MailChange, MailCounts, Origin, Post, dead_letter_key, encode_row, id_in,
     inbox_key, parse_inbox_key,
@@ -29,12 +29,20 @@ pub(super) struct PostOffice {
     stored_counts: Option<MailCounts>,
     /// The receivers of the posts that are being committed.
     receivers: HashSet<EntityId>,
+    /// The time at which the oldest post of the last scan was stored.
+    pub(super) oldest_post_ms: Option<u64>,
 }
 
 impl PostOffice {
     pub(super) fn new(term: u64) -> PostOffice {
         let last_id = MessageId { sender: term, sequence: 0 };
-        PostOffice { last_id, counts: MailCounts::default(), stored_counts: None, receivers: HashSet::new() }
+        PostOffice {
+            last_id,
+            counts: MailCounts::default(),
+            stored_counts: None,
+            receivers: HashSet::new(),
+            oldest_post_ms: None,
+        }
     }
 
     pub(super) fn load(&mut self, row: &[u8]) {
@@ -55,28 +63,9 @@ impl PostOffice {
         if self.counts.posts + self.counts.dead_letters >= LETTERS_MAX { MailState::Full } else { MailState::Open }
     }
 
-    /// The write for a change of the entity with this type and key. `epoch` is the latest one.
-    fn write(&mut self, (type_name, key): (&str, &str), change: &MailChange, epoch: Epoch, now_ms: u64) -> TableWrite {
-        let counts = &mut self.counts;
+    fn next_id(&mut self) -> MessageId {
         self.last_id.sequence += 1;
-        match change {
-            MailChange::Post(receiver, content) => {
-                counts.posts += 1;
-                self.receivers.insert(receiver.clone());
-                let sender = u64::from(hash(type_name)) << 32 | u64::from(hash(key));
-                let origin = Some(Origin { sender, stored_ms: now_ms });
-                let post = Post { content: content.clone(), stored_in: epoch, origin };
-                (inbox_key(&receiver.type_name, &receiver.key, self.last_id), post.encode())
-            }
-            MailChange::Consume(id) => {
-                counts.posts = counts.posts.saturating_sub(1);
-                (inbox_key(type_name, key, *id), None)
-            }
-            MailChange::SetAside(letter) => {
-                counts.dead_letters += 1;
-                (dead_letter_key(self.last_id), encode_row(letter))
-            }
-        }
+        self.last_id
     }
 
     /// The write that removes a dead letter, which must exist.
@@ -127,31 +116,66 @@ pub(super) async fn read_inbox(quorum: &Quorum, type_name: &str, key: &str, afte
     InboxPage { posts, has_more }
 }
 
-/// Wakes the entities that have posts, in case their shards have moved or a retry is due. Never returns.
+/// Wakes the entities that have posts, in case their shards have moved or a retry is due, and finds the oldest
+/// post. Never returns.
 pub(super) async fn run(coordinator: &Coordinator) {
     loop {
         sleep(SCAN_INTERVAL).await;
         let mut after =
             Some(Bytes::from_static(INBOXES.0)).filter(|_| coordinator.state.lock().mail.counts().posts > 0);
+        let mut oldest: Option<Bytes> = None;
         while let Some(start) = after.take()
             && let Ok((keys, limit)) =
                 coordinator.quorum.scan_table_keys(start, Bytes::from_static(INBOXES.1), PAGE_BYTES).await
         {
             let mut receivers: Vec<EntityId> = keys.iter().filter_map(|key| parse_inbox_key(key)).collect();
             receivers.dedup();
+            oldest = keys.into_iter().chain(oldest).min_by_key(|key| id_in(key));
             // The rest of the last inbox is skipped.
             let last_end = receivers.last().map(|last| inbox_key(&last.type_name, &last.key, MessageId::MAX));
             after = limit.map(|limit| limit.max(last_end.unwrap_or_default()));
             coordinator.state.lock().wake_receivers(receivers);
             tokio::task::coop::consume_budget().await;
         }
+        let oldest_post_ms = stored_ms_of(&coordinator.quorum, oldest).await;
+        coordinator.state.lock().mail.oldest_post_ms = oldest_post_ms;
     }
 }
 
+/// The time at which the post with this key was stored, unless it is gone.
+async fn stored_ms_of(quorum: &Quorum, key: Option<Bytes>) -> Option<u64> {
+    let row = quorum.read_table(vec![key?], 0).await.ok()?.pop()??;
+    Some(Post::decode(&row)?.origin?.stored_ms)
+}
+
 impl super::State {
-    /// The write for a change of the entity with this type and key.
-    pub(super) fn write_mail(&mut self, writer: (&str, &str), change: &MailChange) -> TableWrite {
-        self.mail.write(writer, change, self.placement.version(), self.now_ms().unwrap_or(0))
+    /// Adds the writes for a change of the entity with this type and key.
+    pub(super) fn write_mail(
+        &mut self,
+        (type_name, key): (&str, &str),
+        change: &MailChange,
+        rows: &mut Vec<TableWrite>,
+    ) {
+        let id = self.mail.next_id();
+        match change {
+            MailChange::Post(receiver, content) => {
+                self.mail.counts.posts += 1;
+                self.mail.receivers.insert(receiver.clone());
+                let sender = u64::from(hash(type_name)) << 32 | u64::from(hash(key));
+                let origin = Some(Origin { sender, stored_ms: self.now_ms().unwrap_or(0) });
+                let post = Post { content: content.clone(), stored_in: self.placement.version(), origin };
+                rows.push((inbox_key(&receiver.type_name, &receiver.key, id), post.encode()));
+            }
+            MailChange::Consume(consumed) => {
+                self.mail.counts.posts = self.mail.counts.posts.saturating_sub(1);
+                rows.push((inbox_key(type_name, key, *consumed), None));
+            }
+            MailChange::SetAside(letter) => {
+                self.mail.counts.dead_letters += 1;
+                rows.push((dead_letter_key(id), encode_row(letter)));
+            }
+            MailChange::StoreKey(key_id, stored) => rows.extend(self.keys.store(*key_id, stored, id)),
+        }
     }
 
     pub(super) fn wake_receivers(&self, receivers: impl IntoIterator<Item = EntityId>) {

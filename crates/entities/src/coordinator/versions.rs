@@ -226,8 +226,12 @@ mod tests {
     /// The hosted version with these nodes and versions. A negative number is a node that leaves.
     fn hosted(versions: &mut Versions, hosts: &[(i8, u32)], now: Instant) -> u32 {
         let host = |(number, version): &(i8, u32)| {
-            let info =
-                HostInfo { types: vec![("cart".to_owned(), *version)], is_connected: true, is_leaving: *number < 0 };
+            let info = HostInfo {
+                types: vec![("cart".to_owned(), *version)],
+                is_connected: true,
+                is_leaving: *number < 0,
+                busy_shards: Vec::new(),
+            };
             (NodeId([number.unsigned_abs(); 32]), info)
         };
         versions.update(&hosts.iter().map(host).collect(), &VOTERS, now);

@@ -4,6 +4,7 @@
 //! lease, answer. So a new owner's load sees every write of the former owner, and an entry of the scheduler waits for at
 //! most one entry of entities.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,16 +15,17 @@ use starling_quorum::{TableError, TableWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::admin::{AdminJob, BackupProgress};
+use super::admin::AdminJob;
+use super::backups::BackupProgress;
 use super::post_office::read_inbox;
-use super::{Coordinator, Peer, State};
+use super::{Coordinator, Peer, State, feeds, keys};
 use crate::error::EntityError;
 use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
-use crate::ids::{KEY_BYTES_MAX, NAME_BYTES_MAX, shard_of};
+use crate::ids::{KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, shard_of};
 use crate::linger::Linger;
 use crate::mail::MailChange;
-use crate::record::{DAMAGED_RECORD, Record, due_key, record_key};
-use crate::wire::{Batch, BatchDone, BatchMail, FromCoordinator, InboxPage};
+use crate::record::{Record, due_key, record_key};
+use crate::wire::{Batch, BatchDone, BatchMail, FoundKeys, FromCoordinator, InboxPage};
 
 /// The size above which a batch is malformed. A host stops at [`BATCH_BYTES`], plus one record and its mail.
 const BATCH_BYTES_MAX: usize = 8 * BATCH_BYTES;
@@ -34,22 +36,28 @@ const LOADED_BYTES: usize = 4 * 1024 * 1024;
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause before a node that has not answered is asked again whether it can store entities.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after expired keys and the marks of removed feeds have all been deleted.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of deleted rows from which a sweep has probably left some.
+const LARGE_SWEEP_ROWS: usize = 512;
 
 /// A batch whose indices and keys are valid.
 pub(super) struct QueuedBatch {
     peer: Arc<Peer>,
     batch: Batch,
     mail: BatchMail,
+    /// The ids of the idempotency keys to look up.
+    keys: Vec<MessageId>,
 }
 
 impl QueuedBatch {
     /// `None` if the batch is malformed.
-    pub(super) fn new(peer: Arc<Peer>, batch: Batch, mail: BatchMail) -> Option<QueuedBatch> {
+    pub(super) fn new(peer: Arc<Peer>, batch: Batch, mail: BatchMail, keys: Vec<MessageId>) -> Option<QueuedBatch> {
         let is_valid_change = |(write, change): &(u32, MailChange)| {
             let entity = match change {
                 MailChange::Post(entity, _) => Some(entity),
                 MailChange::SetAside(letter) => Some(&letter.entity),
-                MailChange::Consume(_) => None,
+                MailChange::Consume(_) | MailChange::StoreKey(..) => None,
             };
             (*write as usize) < batch.writes.len()
                 && entity
@@ -61,13 +69,14 @@ impl QueuedBatch {
         };
         let is_valid = batch.fences.len().max(batch.loads.len()).max(batch.writes.len()).max(mail.reads.len())
             <= BATCH_OPERATIONS_MAX
+            && keys.len() <= BATCH_OPERATIONS_MAX
             && batch.fences.iter().all(|fence| (fence.type_index as usize) < peer.type_names.len())
             && batch.loads.iter().all(|(fence, key)| is_in_shard(*fence, key))
             && batch.writes.iter().all(|write| is_in_shard(write.fence, &write.key))
             && mail.reads.iter().all(|(fence, key, _)| is_in_shard(*fence, key))
             && mail.changes.iter().all(is_valid_change)
             && !peer.has_batch.swap(true, Ordering::SeqCst);
-        is_valid.then_some(QueuedBatch { peer, batch, mail }).filter(|queued| queued.bytes() <= BATCH_BYTES_MAX)
+        is_valid.then_some(QueuedBatch { peer, batch, mail, keys }).filter(|queued| queued.bytes() <= BATCH_BYTES_MAX)
     }
 
     /// Its share of a round.
@@ -111,7 +120,7 @@ impl QueuedBatch {
     fn add_mail(&self, is_current: &[bool], state: &mut State, rows: &mut Vec<TableWrite>) {
         for (write, change) in &self.mail.changes {
             if is_current[self.batch.writes[*write as usize].fence as usize] {
-                rows.push(state.write_mail(self.writer_of(*write), change));
+                state.write_mail(self.writer_of(*write), change, rows);
             }
         }
     }
@@ -142,18 +151,25 @@ impl QueuedBatch {
         pages
     }
 
+    async fn find_keys(&self, coordinator: &Coordinator) -> Option<FoundKeys> {
+        if self.keys.is_empty() {
+            return None;
+        }
+        let rows = keys::read(&coordinator.quorum, &self.keys).await;
+        Some(FoundKeys { rows, total_bytes: coordinator.state.lock().keys.bytes })
+    }
+
     async fn load(&self, coordinator: &Coordinator) -> Result<Vec<Option<Bytes>>, EntityError> {
         if self.batch.loads.is_empty() {
             return Ok(Vec::new());
         }
         let keys = self.batch.loads.iter().map(|(fence, key)| record_key(self.type_name(*fence), key)).collect();
-        match coordinator.quorum.read_table(keys, LOADED_BYTES).await {
-            // An error would fail the other loads of the batch too.
-            Err(TableError::Damaged(_)) => Ok(vec![Some(Bytes::from_static(DAMAGED_RECORD))]),
-            outcome => outcome.map_err(|error| EntityError::Load(error.to_string())),
-        }
+        coordinator.read_records(keys, LOADED_BYTES).await.map_err(|error| EntityError::Load(error.to_string()))
     }
 }
+
+/// What a round has done and read for one batch.
+type BatchResult = (BatchDone, Vec<InboxPage>, Option<FoundKeys>);
 
 /// The only writer of the table.
 pub(super) struct Writer<'a> {
@@ -170,9 +186,14 @@ pub(super) async fn run(
     mut admin_jobs: mpsc::Receiver<AdminJob>,
 ) -> Option<()> {
     let mut writer = Writer { coordinator, backups: Vec::new(), linger: Linger::default() };
+    let mut sweep_timer = pin!(sleep(SWEEP_INTERVAL));
     loop {
         tokio::select! {
             biased;
+            () = &mut sweep_timer => {
+                let pause = writer.sweep().await?;
+                sweep_timer.as_mut().reset(Instant::now() + pause);
+            }
             first = queue.recv() => {
                 let batches = fill_round(first?, &mut queue, &writer.linger).await;
                 writer.run_round(&batches).await?;
@@ -210,12 +231,15 @@ impl Writer<'_> {
             // A host writes only what it has loaded, so it has nothing else.
             Err(reason) => Vec::from_iter(batches.iter().map(|queued| {
                 let is_current = vec![queued.batch.writes.is_empty(); queued.batch.fences.len()];
-                (BatchDone { is_current, loaded: Err(EntityError::Unsupported(reason.clone())) }, Vec::new())
+                (BatchDone { is_current, loaded: Err(EntityError::Unsupported(reason.clone())) }, Vec::new(), None)
             })),
         };
         self.linger.record(batches.iter().map(|queued| queued.batch.writes.len()).sum(), started.elapsed());
-        for (queued, (done, pages)) in batches.iter().zip(answers) {
+        for (queued, (done, pages, keys)) in batches.iter().zip(answers) {
             queued.peer.has_batch.store(false, Ordering::SeqCst);
+            if let Some(keys) = keys {
+                queued.peer.outbox.push(&FromCoordinator::FoundKeys(keys));
+            }
             queued.peer.outbox.push(&match pages.is_empty() {
                 true => FromCoordinator::BatchDone(done),
                 false => {
@@ -227,7 +251,7 @@ impl Writer<'_> {
         Some(())
     }
 
-    async fn write_and_read(&mut self, batches: &[QueuedBatch]) -> Option<Vec<(BatchDone, Vec<InboxPage>)>> {
+    async fn write_and_read(&mut self, batches: &[QueuedBatch]) -> Option<Vec<BatchResult>> {
         let coordinator = self.coordinator;
         let checks: Vec<Vec<bool>> = batches.iter().map(|queued| queued.check_fences(coordinator)).collect();
         let mut rows = Vec::new();
@@ -240,23 +264,44 @@ impl Writer<'_> {
         let mut answers = Vec::new();
         for (queued, is_current) in batches.iter().zip(checks) {
             let done = BatchDone { is_current, loaded: queued.load(coordinator).await };
-            answers.push((done, queued.read_inboxes(coordinator).await));
+            answers.push((done, queued.read_inboxes(coordinator).await, queued.find_keys(coordinator).await));
         }
-        self.wait_for_lease().await;
+        coordinator.wait_for_lease().await;
         Some(answers)
     }
 
-    /// Commits rows as one entry, together with the versions and counts that have changed. Those wait in memory while
-    /// the cluster has no table, and so no other rows.
+    /// Deletes a page of expired keys and one of obsolete marks, and returns the pause before the next sweep.
+    async fn sweep(&mut self) -> Option<Duration> {
+        let (started, mut rows) = (Instant::now(), Vec::new());
+        for page in [keys::expire(self.coordinator).await, feeds::delete_removed(self.coordinator).await] {
+            match page {
+                Ok(page) => rows.extend(page),
+                Err(error) => tracing::warn!(%error, "obsolete rows of entities cannot be deleted yet"),
+            }
+        }
+        if rows.is_empty() {
+            return Some(SWEEP_INTERVAL);
+        }
+        let is_large = rows.len() >= LARGE_SWEEP_ROWS;
+        self.commit(rows).await?;
+        // While there is more to delete, sweeps take at most half of the writer's time.
+        Some(if is_large { started.elapsed() } else { SWEEP_INTERVAL / 10 })
+    }
+
+    /// Commits rows as one entry, together with their marks for feeds, and the versions and counts that have changed.
+    /// Those wait in memory while the cluster has no table, and so no other rows.
     pub(super) async fn commit(&mut self, mut rows: Vec<TableWrite>) -> Option<()> {
         let Coordinator { quorum, state, raft_term, .. } = self.coordinator;
+        let mut has_marks = false;
         if quorum.ledger().has_table() {
             let state = &mut *state.lock();
             if state.versions.has_changes() {
                 // A host must know that it is the last one for a state before that state is acknowledged.
                 state.publish_roster();
             }
-            rows.extend(state.versions.take_writes().into_iter().chain(state.mail.take_write()));
+            has_marks = state.feeds.add_marks(&mut rows);
+            rows.extend(state.versions.take_writes());
+            rows.extend(state.mail.take_write().into_iter().chain(state.keys.take_write()));
             state.publish_mail_state();
         }
         if rows.is_empty() {
@@ -264,23 +309,28 @@ impl Writer<'_> {
         }
         self.backups.retain(|backup| backup.upgrade().map(|backup| backup.lock().record(&rows)).is_some());
         quorum.write_table(*raft_term, rows).await.ok()?;
+        if has_marks {
+            self.coordinator.feeds_changed.notify_waiters();
+        }
         let mut state = state.lock();
         state.commits += 1;
         let receivers = state.mail.take_receivers();
         state.wake_receivers(receivers);
         Some(())
     }
+}
 
+impl Coordinator {
     /// Confirms what was read: a later leader may have other owners and other states.
     pub(super) async fn wait_for_lease(&self) {
-        while !self.coordinator.has_leader_lease() {
+        while !self.has_leader_lease() {
             sleep(LEASE_POLL_INTERVAL).await;
         }
     }
 }
 
 /// Creates the table on first use, or returns the reason why the cluster cannot have one.
-async fn create_table(coordinator: &Coordinator) -> Option<Result<(), String>> {
+pub(super) async fn create_table(coordinator: &Coordinator) -> Option<Result<(), String>> {
     while !coordinator.quorum.ledger().has_table() {
         let problem = match coordinator.quorum.create_table(coordinator.raft_term).await {
             Ok(()) => break,

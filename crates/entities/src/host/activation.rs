@@ -14,16 +14,21 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use starling_codec::UnknownFields;
 use starling_context::Subject;
-use tokio::time::timeout;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
 use tracing::{Instrument, Span};
 
 use super::committer::{PendingRecord, Waiter};
+use super::ending::Ending;
 use super::inbox::Inbox;
-use super::run::{Call, Cause, Change, Ending, Run, shorten};
+use super::mailbox::WaitingTells;
+use super::pace::Pace;
+use super::run::{Call, Cause, Change, Run, shorten};
 use super::{IncomingCall, Mailbox, Ownership, Work, handover};
 use crate::clock::{TOLERANCE_MS, millis};
 use crate::context::Invocation;
 use crate::entity::StoredState;
+use crate::envelope::Delivery;
 use crate::error::EntityError;
 use crate::mail::MAIL_BYTES_MAX;
 use crate::node::{Entities, EntityNode};
@@ -73,7 +78,8 @@ pub(super) async fn run(
     idle: Option<Box<Activation>>,
 ) {
     let entity = node.entity_id(ownership.type_index(), Arc::clone(&key));
-    let runner = Runner { definition: node.types[ownership.type_index()], node, ownership, key };
+    let runner =
+        Runner { definition: node.types[ownership.type_index()], node, ownership, key, permit: Mutex::default() };
     CURRENT_ENTITY.scope(entity, runner.run(idle)).await;
 }
 
@@ -82,6 +88,8 @@ pub(super) struct Runner {
     pub(super) definition: &'static EntityType,
     pub(super) ownership: Arc<Ownership>,
     pub(super) key: Arc<str>,
+    /// Held while the entity works, if its type [limits](super::permits) that.
+    pub(super) permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Runner {
@@ -102,13 +110,25 @@ impl Runner {
                 Err(error) => return self.reject_all(&error),
             }
         }
+        let (host, limit, own_pace) = (&self.node.host, self.limit(), Mutex::default());
+        let pace = limit.map_or(&own_pace, |limit| &limit.pace);
         loop {
-            let work =
-                self.node.host.with_shard(&self.ownership, |shard| shard.next_work(&self.key, &mut activation))??;
-            match work {
-                Work::Call(call) => self.handle_call(activation.as_mut()?, call).await,
+            if let Some(limit) = limit {
+                Box::pin(self.wait_for_permit(limit, &activation.as_mut()?.record)).await;
+            }
+            match host
+                .with_shard(&self.ownership, |shard| shard.next_work(&self.node, &self.key, &mut activation))??
+            {
+                Work::Progress(waiting) => {
+                    Box::pin(self.report_progress(&activation.as_mut()?.record, waiting)).await;
+                    continue;
+                }
+                Work::Call(call) => self.handle_call(activation.as_mut()?, call, pace).await,
                 Work::Reminders { now_ms } => Box::pin(self.handle_reminders(activation.as_mut()?, now_ms)).await,
                 Work::Mail => Box::pin(self.handle_mail(activation.as_mut()?)).await?,
+            }
+            if limit.is_some() {
+                self.return_permit();
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -141,16 +161,42 @@ impl Runner {
         None
     }
 
-    async fn handle_call(&self, activation: &mut Activation, incoming: IncomingCall) {
-        let IncomingCall { call, is_resent, handler, _permit } = incoming;
+    async fn handle_call(&self, activation: &mut Activation, incoming: IncomingCall, pace: &Mutex<Pace>) {
+        let IncomingCall { call, is_resent, received_at, has_successor, handler, _reservation } = incoming;
+        let (name, deadline, shares_queue) = (call.name, call.deadline, has_successor || self.limit().is_some());
+        let has_caller = matches!(call.envelope.delivery, Delivery::Send | Delivery::Keyed(_));
         let earlier_outcome = activation.record.lock().record.receipts.find(call.id);
         let run = self.new_run(activation, Cause::Call(call));
-        match earlier_outcome {
-            Some(outcome) => {
-                activation.record.lock().is_dirty |= is_resent;
-                run.answer(outcome).await;
+        if let Some(outcome) = earlier_outcome {
+            activation.record.lock().is_dirty |= is_resent;
+            run.answer(outcome).await;
+        } else if run.check_key(is_resent).await.is_none() {
+            // An entity without a queue does not read the clock.
+            let started = (shares_queue || pace.lock().is_known()).then(Instant::now);
+            let is_too_late = |now: Instant| pace.lock().is_too_late(name, now - received_at, deadline - now);
+            if has_caller && started.is_some_and(is_too_late) {
+                Box::pin(run.skip(Err(Box::new(EntityError::Full)), is_resent)).await;
+            } else {
+                self.execute(activation, &run, handler.map_err(|error| *error), is_resent).await;
+                started.into_iter().for_each(|started| pace.lock().record(name, started.elapsed()));
             }
-            None => drop(self.execute(activation, &run, handler.map_err(|error| *error), is_resent).await),
+        }
+        if !shares_queue {
+            *pace.lock() = Pace::default();
+        }
+    }
+
+    /// Tells the senders of queued tells about their new deadlines, and keeps their receipts for as long.
+    pub(super) async fn report_progress(&self, record: &Arc<Mutex<PendingRecord>>, waiting: Vec<WaitingTells>) {
+        let mut must_store = false;
+        for WaitingTells { first, latest_deadline, reply_to } in waiting {
+            let deadline_ms = self.node.now_ms() + millis(latest_deadline - Instant::now());
+            must_store |= record.lock().record.receipts.extend(first.sender, deadline_ms);
+            reply_to.report_progress(&self.node, self.ownership.request_id(&self.key, first.sequence));
+        }
+        if must_store && self.definition.is_durable() {
+            record.lock().is_dirty = true;
+            self.node.host.committer.commit(&self.ownership, &self.key, record, Waiter::Nobody).await;
         }
     }
 
@@ -178,7 +224,7 @@ impl Runner {
     }
 
     /// `None` if the shard has moved.
-    pub(super) fn with_mailbox(&self, function: impl FnOnce(&mut Mailbox)) -> Option<()> {
+    pub(super) fn with_mailbox<T>(&self, function: impl FnOnce(&mut Mailbox) -> T) -> Option<T> {
         self.node.host.with_shard(&self.ownership, |shard| shard.running_mailbox(&self.key).map(function))?
     }
 
@@ -196,7 +242,7 @@ impl Runner {
             cause,
             has_committed: AtomicBool::new(false),
             is_loading: AtomicBool::new(false),
-            retry_reason: OnceLock::new(),
+            refusal: OnceLock::new(),
         })
     }
 
@@ -305,15 +351,17 @@ impl Runner {
             posts: Vec::new(),
             post_bytes: 0,
             is_deleted: false,
+            required_feature: None,
         };
         // The instance is dropped in here after a failure, since its destructor may panic too.
         let handle = async move {
             let running = handler(&mut instance, run.cause.payload(), invocation);
-            let handled = match self.definition.handler_timeout {
-                Some(limit) => {
+            let handled = match (self.limit(), self.definition.handler_timeout) {
+                (Some(limit), _) => Box::pin(self.run_with_permits(limit, &run.record, running)).await?,
+                (None, Some(limit)) => {
                     Box::pin(timeout(limit, running)).await.map_err(|_| EntityError::TimedOut { timeout: limit })?
                 }
-                None => running.await,
+                (None, None) => running.await,
             };
             let (outcome, mut invocation) = match handled {
                 Ok(handled) => handled,
@@ -322,9 +370,10 @@ impl Runner {
                     return Err(error);
                 }
             };
-            if let Some(reason) = run.retry_reason.get() {
-                return Err(EntityError::Invalid(format!("the handler has asked for a retry: {reason}")));
+            if let Some((refusal, reason)) = run.refusal.get() {
+                return Err(Box::pin(run.refusal_error(*refusal, reason)).await);
             }
+            invocation.check_features().await?;
             let change = invocation.take_change(run.persistence(), |persistence, previous| {
                 (persistence.encode_checked)(&mut instance, previous)
             })?;

@@ -19,7 +19,7 @@ use crate::outbox::Outbox;
 use crate::receipts::Outcome;
 use crate::record::Record;
 use crate::router::CALL_OVERHEAD_BYTES;
-use crate::wire::{Batch, BatchDone, BatchMail, InboxPage, ToCoordinator, Write};
+use crate::wire::{Batch, BatchDone, BatchMail, FoundKeys, InboxPage, ToCoordinator, Write};
 
 /// The size of the writes, and the number of operations, at which a batch is full.
 pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
@@ -63,6 +63,42 @@ pub(super) enum Waiter {
     Task(oneshot::Sender<()>),
 }
 
+/// Everything that the coordinator has sent in response to a batch.
+pub(crate) struct BatchAnswer {
+    pub(crate) done: BatchDone,
+    pub(crate) pages: Vec<InboxPage>,
+    pub(crate) keys: FoundKeys,
+}
+
+/// The result of looking up an idempotency key.
+pub(super) struct FoundKey {
+    pub(super) row: Result<Option<Bytes>, String>,
+    /// The size of all keys of the cluster.
+    pub(super) total_bytes: u64,
+}
+
+/// A batch that is being put together.
+#[derive(Default)]
+struct OutgoingBatch {
+    batch: Batch,
+    mail: BatchMail,
+    /// The ids of the idempotency keys to look up.
+    keys: Vec<MessageId>,
+}
+
+impl OutgoingBatch {
+    fn into_item(self) -> ToCoordinator {
+        let OutgoingBatch { batch, mail, keys } = self;
+        if !keys.is_empty() {
+            ToCoordinator::KeyBatch(batch, mail, keys)
+        } else if !mail.changes.is_empty() || !mail.reads.is_empty() {
+            ToCoordinator::MailBatch(batch, mail)
+        } else {
+            ToCoordinator::Batch(batch)
+        }
+    }
+}
+
 type Loaded = Result<Option<Bytes>, EntityError>;
 
 struct Operation {
@@ -75,6 +111,7 @@ enum OperationKind {
     Load(oneshot::Sender<Loaded>),
     /// Reads the posts after this id.
     ReadInbox(MessageId, oneshot::Sender<InboxPage>),
+    FindKey(MessageId, oneshot::Sender<FoundKey>),
     Commit {
         record: Arc<Mutex<PendingRecord>>,
         /// The number of writes of the record that must precede the answer.
@@ -107,6 +144,7 @@ impl PendingRecord {
     pub(super) fn limit_reminders(&mut self, now_ms: u64) {
         for reminder in self.record.reminders.iter_mut().filter(|reminder| reminder.is_too_distant(now_ms)) {
             reminder.due_ms = now_ms.saturating_add(reminder.period_ms.map_or(0, u64::from));
+            reminder.scheduled_ms = None;
             self.is_dirty = true;
         }
     }
@@ -156,6 +194,13 @@ impl Committer {
         let (reply, page) = oneshot::channel();
         self.push(ownership, key, OperationKind::ReadInbox(after, reply));
         page.await.ok()
+    }
+
+    /// Looks up an idempotency key, after all earlier commits. `None` if the ownership has ended.
+    pub(super) async fn find_key(&self, ownership: &Arc<Ownership>, key: &Arc<str>, id: MessageId) -> Option<FoundKey> {
+        let (reply, found) = oneshot::channel();
+        self.push(ownership, key, OperationKind::FindKey(id, reply));
+        found.await.ok()
     }
 
     /// Commits the record and waits for that. Returns false if the ownership has ended.
@@ -210,22 +255,21 @@ impl Committer {
         &self,
         node: &EntityNode,
         outbox: &Outbox,
-        mut done: mpsc::Receiver<(BatchDone, Vec<InboxPage>)>,
+        mut answers: mpsc::Receiver<BatchAnswer>,
     ) -> Option<()> {
         let mut linger = Linger::default();
         loop {
             self.wait_for_queue(|length| length > 0).await;
             // The batch leaves as it is if no more operations come.
             let _ = timeout_at(linger.deadline(), self.wait_for_queue(|length| linger.is_large(length))).await;
-            let ((batch, mail, operations), started) = (self.next_batch(), Instant::now());
+            let ((batch, operations), started) = (self.next_batch(), Instant::now());
             if operations.is_empty() {
                 continue;
             }
-            let has_mail = !mail.changes.is_empty() || !mail.reads.is_empty();
-            outbox.push(&if has_mail { ToCoordinator::MailBatch(batch, mail) } else { ToCoordinator::Batch(batch) });
-            let (done, pages) = done.recv().await?;
+            outbox.push(&batch.into_item());
+            let answer = answers.recv().await?;
             linger.record(operations.len(), started.elapsed());
-            self.finish(node, operations, done, pages)?;
+            self.finish(node, operations, answer)?;
         }
     }
 
@@ -236,9 +280,10 @@ impl Committer {
     }
 
     /// A batch, and its operations with the indices of their fences.
-    fn next_batch(&self) -> (Batch, BatchMail, Vec<(u32, Operation)>) {
-        let mut mail = BatchMail::default();
-        let (mut batch, mut operations, mut fences, mut bytes) = (Batch::default(), Vec::new(), HashMap::new(), 0);
+    fn next_batch(&self) -> (OutgoingBatch, Vec<(u32, Operation)>) {
+        let mut outgoing = OutgoingBatch::default();
+        let OutgoingBatch { batch, mail, keys } = &mut outgoing;
+        let (mut operations, mut fences, mut bytes) = (Vec::new(), HashMap::new(), 0);
         while bytes < BATCH_BYTES && operations.len() < BATCH_OPERATIONS_MAX {
             let Some(operation) = self.queue.lock().pop_front() else { break };
             if operation.ownership.is_over() {
@@ -251,6 +296,7 @@ impl Committer {
             match &operation.kind {
                 OperationKind::Load(_) => batch.loads.push((fence, operation.key.to_string())),
                 OperationKind::ReadInbox(after, _) => mail.reads.push((fence, operation.key.to_string(), *after)),
+                OperationKind::FindKey(id, _) => keys.push(*id),
                 OperationKind::Commit { record, writes, .. } => {
                     let mut pending = record.lock();
                     if let Some(write) = pending.take_write(*writes, fence, &operation.key) {
@@ -263,18 +309,13 @@ impl Committer {
             }
             operations.push((fence, operation));
         }
-        (batch, mail, operations)
+        (outgoing, operations)
     }
 
     /// Releases the answers of a batch. `None` if the coordinator has taken a shard away that this node still holds.
-    fn finish(
-        &self,
-        node: &EntityNode,
-        operations: Vec<(u32, Operation)>,
-        done: BatchDone,
-        pages: Vec<InboxPage>,
-    ) -> Option<()> {
-        let mut pages = pages.into_iter();
+    fn finish(&self, node: &EntityNode, operations: Vec<(u32, Operation)>, answer: BatchAnswer) -> Option<()> {
+        let BatchAnswer { done, pages, keys: FoundKeys { rows, total_bytes } } = answer;
+        let (mut pages, mut key_rows) = (pages.into_iter(), rows.into_iter());
         let (mut loaded, mut postponed) = (done.loaded.map(Vec::into_iter), Vec::new());
         for (fence, Operation { ownership, key, kind }) in operations {
             let is_current = *done.is_current.get(fence as usize)?;
@@ -292,6 +333,10 @@ impl Committer {
                 OperationKind::ReadInbox(after, reply) => match pages.next() {
                     Some(page) if is_current => drop(reply.send(page)),
                     _ => postponed.push(Operation { ownership, key, kind: OperationKind::ReadInbox(after, reply) }),
+                },
+                OperationKind::FindKey(id, reply) => match key_rows.next() {
+                    Some(row) if is_current => drop(reply.send(FoundKey { row, total_bytes })),
+                    _ => postponed.push(Operation { ownership, key, kind: OperationKind::FindKey(id, reply) }),
                 },
                 OperationKind::Commit { waiter: Waiter::Task(done), .. } if is_current => done.send(()).unwrap_or(()),
                 OperationKind::Commit { waiter: Waiter::Caller(Answer { reply_to, sequence, outcome }), .. }

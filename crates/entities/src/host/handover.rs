@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use tokio::time::sleep_until;
 
-use super::{Ownership, finish_drain, wait_for_handlers};
+use super::{Ownership, Shard, drain};
+use crate::gate;
 use crate::node::EntityNode;
 use crate::wire::{Handover, Loan, ToCoordinator};
 
 /// The least time for which a node keeps a shard, which bounds the rate of its moves.
 const TENURE_MIN: Duration = Duration::from_millis(200);
-/// The time that running handlers get to finish.
-const HANDLERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of entities for which a shard is handed over at a time.
 pub(crate) const KEYS_MAX: usize = 256;
 
@@ -56,15 +55,18 @@ pub(super) fn request(node: &EntityNode, ownership: &Arc<Ownership>, key: &str, 
 /// Starts the requested handover. Returns once the shard takes no more work.
 pub(super) async fn start(node: &Arc<EntityNode>, ownership: &Arc<Ownership>) {
     sleep_until(ownership.since + TENURE_MIN).await;
-    let was_draining = node.host.with_shard(ownership, |shard| std::mem::replace(&mut shard.is_draining, true));
-    if was_draining == Some(false) {
+    if node.host.with_shard(ownership, Shard::start_draining) == Some(true) {
+        // Routers extend their tells only if they know of the move.
+        if node.session.protocol() >= Some(gate::PROTOCOL) {
+            node.session.send(&ToCoordinator::Draining(ownership.fence));
+        }
         node.spawn(hand_over(Arc::clone(node), Arc::clone(ownership)));
     }
 }
 
 async fn hand_over(node: Arc<EntityNode>, ownership: Arc<Ownership>) {
-    wait_for_handlers(&ownership, HANDLERS_TIMEOUT).await;
+    drain::wait_for_handlers(&node, &ownership).await;
     let Some(mut handover) = node.host.with_shard(&ownership, |shard| shard.handover.take()).flatten() else { return };
     handover.has_long_handlers = !node.host.runs.of_shard(&ownership).is_empty();
-    finish_drain(&node, &ownership, ToCoordinator::Handover(handover)).await;
+    drain::finish(&node, &ownership, ToCoordinator::Handover(handover)).await;
 }

@@ -2,12 +2,15 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::AbortHandle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::run::Call;
+use crate::entity_ref::DEADLINE_MAX;
+use crate::envelope::Delivery;
 use crate::error::EntityError;
 use crate::ids::MessageId;
 use crate::node::EntityNode;
@@ -20,6 +23,8 @@ use crate::wire::{RequestId, ToRouter};
 /// The bounds of one mailbox. Each sending node may fill a sixteenth of the first, and an eighth of the second.
 const MAILBOX_MESSAGES_MAX: usize = 16_384;
 const MAILBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The shortest time between two extensions of the queued tells.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The queue of a running entity. Dropping it cancels the entity's task.
 pub(super) struct Mailbox {
@@ -34,15 +39,28 @@ pub(super) struct Mailbox {
     turn: usize,
     /// The call that is being handled.
     current: Option<MessageId>,
+    /// The time at which the tells were last extended.
+    extended_at: Instant,
     task: Option<AbortHandle>,
 }
 
 pub(super) struct IncomingCall {
     pub(super) call: Call,
     pub(super) is_resent: bool,
+    pub(super) received_at: Instant,
+    /// True if another call was queued when this one was taken.
+    pub(super) has_successor: bool,
     /// An error if this program does not know the message. A later version may.
     pub(super) handler: Result<HandlerFn, Box<EntityError>>,
-    pub(super) _permit: OwnedSemaphorePermit,
+    /// Its share of the node's capacity, and of its shard's count of calls.
+    pub(super) _reservation: (OwnedSemaphorePermit, Arc<()>),
+}
+
+/// The queued tells of one sender, whose deadlines were extended.
+pub(super) struct WaitingTells {
+    pub(super) first: MessageId,
+    pub(super) latest_deadline: Instant,
+    pub(super) reply_to: ReplyTo,
 }
 
 impl std::ops::Deref for IncomingCall {
@@ -54,10 +72,15 @@ impl std::ops::Deref for IncomingCall {
 }
 
 /// The next thing that an entity handles.
+#[expect(clippy::large_enum_variant, reason = "most work is a call, and a box would cost an allocation for each")]
 pub(super) enum Work {
     Call(IncomingCall),
-    Reminders { now_ms: u64 },
+    Reminders {
+        now_ms: u64,
+    },
     Mail,
+    /// The senders of these tells must learn that the entity makes progress.
+    Progress(Vec<WaitingTells>),
 }
 
 /// The router that waits for a call.
@@ -75,6 +98,13 @@ impl ReplyTo {
         }
     }
 
+    pub(super) fn report_progress(&self, node: &EntityNode, first: RequestId<'_>) {
+        match self {
+            ReplyTo::Local => router::deadlines::extend_tells(node, first),
+            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Progress(first)),
+        }
+    }
+
     pub(super) fn reject(&self, node: &EntityNode, request: RequestId<'_>, error: EntityError) {
         match self {
             ReplyTo::Local => router::reject(node, request, error),
@@ -84,7 +114,7 @@ impl ReplyTo {
 }
 
 impl Mailbox {
-    pub(super) fn new(task: AbortHandle) -> Mailbox {
+    pub(super) fn new(task: AbortHandle, now: Instant) -> Mailbox {
         Mailbox {
             calls: VecDeque::with_capacity(1),
             bytes: 0,
@@ -92,6 +122,7 @@ impl Mailbox {
             has_mail: false,
             turn: 0,
             current: None,
+            extended_at: now,
             task: Some(task),
         }
     }
@@ -116,9 +147,23 @@ impl Mailbox {
         self.task = None;
     }
 
-    pub(super) fn pop(&mut self, now: Instant) -> Option<Work> {
+    pub(super) fn has_work(&self) -> bool {
+        !self.calls.is_empty() || self.wake_ms.is_some() || self.has_mail
+    }
+
+    /// Takes the next work. Reminders and posts are left out unless `starts_background_work` allows them.
+    pub(super) fn pop(&mut self, now: Instant, starts_background_work: impl Fn() -> bool) -> Option<Work> {
         self.drop_expired(now);
         self.current = None;
+        if now.saturating_duration_since(self.extended_at) >= PROGRESS_INTERVAL {
+            let waiting = self.extend_tells(now);
+            if !waiting.is_empty() {
+                return Some(Work::Progress(waiting));
+            }
+        }
+        if (self.wake_ms.is_some() || self.has_mail) && !starts_background_work() {
+            (self.wake_ms, self.has_mail) = (None, false);
+        }
         // The kinds take turns with one handler each: a slow periodic reminder is always due, and posts may never end.
         (0..3).find_map(|_| {
             self.turn = (self.turn + 1) % 3;
@@ -131,10 +176,34 @@ impl Mailbox {
     }
 
     fn pop_call(&mut self) -> Option<Work> {
-        let call = self.calls.pop_front()?;
+        let mut call = self.calls.pop_front()?;
+        call.has_successor = !self.calls.is_empty();
         self.bytes -= call.payload.len();
         self.current = Some(call.id);
         Some(Work::Call(call))
+    }
+
+    /// Lets the timeouts of the queued tells start again, since the entity makes progress.
+    pub(super) fn extend_tells(&mut self, now: Instant) -> Vec<WaitingTells> {
+        self.extended_at = now;
+        let mut senders: Vec<WaitingTells> = Vec::new();
+        // The last call of a sender has its current connection.
+        for IncomingCall { call, .. } in self.calls.iter_mut().rev().filter(|call| call.deadline > now) {
+            let Delivery::Tell { timeout_ms } = call.envelope.delivery else { continue };
+            call.deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
+            match senders.iter_mut().find(|waiting| waiting.first.sender == call.id.sender) {
+                Some(waiting) => {
+                    waiting.first = waiting.first.min(call.id);
+                    waiting.latest_deadline = waiting.latest_deadline.max(call.deadline);
+                }
+                None => senders.push(WaitingTells {
+                    first: call.id,
+                    latest_deadline: call.deadline,
+                    reply_to: call.reply_to.clone(),
+                }),
+            }
+        }
+        senders
     }
 
     /// Removes and returns the calls that match.

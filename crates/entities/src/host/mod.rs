@@ -7,57 +7,61 @@
 //! ```
 //!
 //! - `activation`: runs an entity. `committer`: its loads and commits. `passivation`: removes idle entities.
-//! - `run`: one run of a handler. `runs`: all that have not ended.
+//! - `run`: one run of a handler. `ending`: its result. `keys`: its idempotency key. `runs`: all that have not ended.
+//! - `pace`: refuses calls under overload. `permits`: limits concurrent handlers. `drain`: gives a shard up.
 //! - `posts`: handles an entity's posts. `inbox`: its position among them. `handover`: moves shards in a rollout.
 //! - `mailbox`: an entity's queue. `serve`: the connections of other nodes' routers.
 
 mod activation;
 mod committer;
+pub(crate) mod drain;
+mod ending;
 pub(crate) mod handover;
 mod inbox;
+mod keys;
 mod mailbox;
+mod pace;
 pub(crate) mod passivation;
+mod permits;
 mod posts;
 pub(crate) mod run;
 pub(crate) mod runs;
 pub(crate) mod serve;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{AbortHandle, Abortable, FutureExt, join_all};
+use futures::future::{AbortHandle, Abortable, FutureExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use starling_context::Trace;
 use starling_core::protocol::EntityLoad;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use self::activation::Activation;
 use self::committer::Committer;
-pub(crate) use self::committer::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
+pub(crate) use self::committer::{BATCH_BYTES, BATCH_OPERATIONS_MAX, BatchAnswer};
 pub(crate) use self::mailbox::ReplyTo;
 use self::mailbox::{IncomingCall, Mailbox, Work};
+use self::permits::Limit;
 use self::run::Call;
 use self::runs::Runs;
 use crate::entity_ref::DEADLINE_MAX;
+use crate::envelope::Envelope;
 use crate::error::EntityError;
+use crate::idempotency;
 use crate::ids::{EntityId, Epoch, MessageId, SHARDS, shard_of};
 use crate::node::{EntityNode, EntityStats};
 use crate::registry::EntityType;
-use crate::router::CALL_OVERHEAD_BYTES;
+use crate::router::{CALL_OVERHEAD_BYTES, cycles};
 use crate::wire::{Fence, Handover, Loan, Request, RequestId, ShardRoute, ToCoordinator};
 
 /// The bound of all mailboxes together.
 const QUEUED_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// The time that running handlers get to finish before their shard moves, unless its node leaves. Its other entities
-/// wait meanwhile.
-pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// That time if one of them has committed a change, since its call would fail.
-pub(crate) const COMMITTED_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The entities of a node.
 pub(crate) struct Host {
@@ -69,8 +73,16 @@ pub(crate) struct Host {
     capacity: Arc<Semaphore>,
     /// The number and the size of entities above which some are passivated.
     pub(crate) limits: Mutex<(usize, usize)>,
-    /// Set when the node leaves: the time that running handlers get before their shard moves.
-    pub(crate) drain_timeout: Mutex<Option<Duration>>,
+    /// The size of the cluster's idempotency keys at which this node refuses new ones.
+    pub(crate) key_bytes_max: AtomicU64,
+    /// For each type, the limit on its concurrent handlers.
+    type_limits: Vec<Option<Limit>>,
+    /// The time that running handlers get before their shard moves.
+    pub(crate) drain_timeout: Duration,
+    /// True once the node shuts down. It then starts no more posts and reminders.
+    pub(crate) is_shutting_down: AtomicBool,
+    /// Set when the node gives up its shards: the time by which all handlers must have finished.
+    pub(crate) leave_deadline: Mutex<Option<Instant>>,
     pub(crate) committer: Committer,
     pub(crate) runs: Runs,
 }
@@ -79,6 +91,8 @@ struct Shard {
     /// Each running entity and each uncommitted operation has a clone.
     ownership: Arc<Ownership>,
     is_draining: bool,
+    /// Each call has a clone until it is handled.
+    queued_calls: Arc<()>,
     /// Set once an entity needs a host of another version.
     handover: Option<Handover>,
     entities: LruCache<Arc<str>, Slot>,
@@ -93,6 +107,8 @@ struct Ownership {
     since: Instant,
     /// Set if an earlier version hosts the type.
     loan: Option<Loan>,
+    /// Cancelled when the shard starts to drain.
+    draining: CancellationToken,
     is_over: AtomicBool,
 }
 
@@ -111,15 +127,20 @@ enum SlotState {
 }
 
 impl Host {
-    pub(crate) fn new(types: usize) -> Host {
+    pub(crate) fn new(types: &[&EntityType], drain_timeout: Duration) -> Host {
         Host {
-            shards: (0..types * SHARDS).map(|_| Mutex::default()).collect(),
+            shards: (0..types.len() * SHARDS).map(|_| Mutex::default()).collect(),
             routes_version: watch::Sender::default(),
             capacity: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
             limits: Mutex::new((2_000_000, 1024 * 1024 * 1024)),
-            drain_timeout: Mutex::default(),
+            key_bytes_max: AtomicU64::new(idempotency::TOTAL_BYTES_DEFAULT),
+            type_limits: types.iter().map(|definition| definition.concurrency_max.map(Limit::new)).collect(),
+            // No call waits for longer.
+            drain_timeout: drain_timeout.min(DEADLINE_MAX),
+            is_shutting_down: AtomicBool::new(false),
+            leave_deadline: Mutex::default(),
             committer: Committer::new(),
-            runs: Runs::new(types),
+            runs: Runs::new(types.len()),
         }
     }
 
@@ -147,6 +168,12 @@ impl Host {
             load
         };
         self.shards.chunks(SHARDS).enumerate().map(load).collect()
+    }
+
+    /// The number of calls in the mailboxes and handlers of a type.
+    pub(crate) fn queued_calls(&self, type_index: usize) -> u64 {
+        let count = |shard: &Shard| Arc::strong_count(&shard.queued_calls) as u64 - 1;
+        (0..=u8::MAX).filter_map(|shard| self.shard(type_index, shard).lock().as_ref().map(count)).sum()
     }
 
     /// The shards that the node wants to keep. Between sessions it has only volatile ones.
@@ -184,7 +211,14 @@ impl Ownership {
 
 impl Shard {
     fn new(ownership: Arc<Ownership>, is_draining: bool) -> Shard {
-        Shard { ownership, is_draining, handover: None, entities: LruCache::unbounded(), bytes: 0 }
+        let entities = LruCache::unbounded();
+        Shard { ownership, is_draining, queued_calls: Arc::default(), handover: None, entities, bytes: 0 }
+    }
+
+    /// Lets the shard take no more work. Returns false if it was draining already.
+    fn start_draining(&mut self) -> bool {
+        self.ownership.draining.cancel();
+        !std::mem::replace(&mut self.is_draining, true)
     }
 
     /// The mailbox of an entity. Starts its task unless it is running.
@@ -198,7 +232,7 @@ impl Shard {
             let (task, registration) = AbortHandle::new_pair();
             let run = activation::run(Arc::clone(node), Arc::clone(ownership), Arc::clone(&key), activation);
             node.environment.spawn_handler(Box::pin(Abortable::new(run, registration).map(drop)));
-            SlotState::Running(Box::new(Mailbox::new(task)))
+            SlotState::Running(Box::new(Mailbox::new(task, now)))
         };
         let slot =
             self.entities.get_or_insert_mut(Arc::clone(&key), || Slot { state: start(None), last_used: now, bytes: 0 });
@@ -220,13 +254,13 @@ impl Shard {
     }
 
     /// Takes an entity's next work. If there is none, the entity becomes idle, and its task must end.
-    fn next_work(&mut self, key: &str, activation: &mut Option<Box<Activation>>) -> Option<Work> {
+    fn next_work(&mut self, node: &EntityNode, key: &str, activation: &mut Option<Box<Activation>>) -> Option<Work> {
         let now = Instant::now();
         let slot = self.entities.get_mut(key)?;
         let SlotState::Running(mailbox) = &mut slot.state else { return None };
         slot.last_used = now;
         // The next owner gets the calls of a draining shard from their routers.
-        if let Some(work) = mailbox.pop(now).filter(|_| !self.is_draining) {
+        if let Some(work) = mailbox.pop(now, || starts_background_work(node)).filter(|_| !self.is_draining) {
             return Some(work);
         }
         mailbox.detach_task();
@@ -236,6 +270,12 @@ impl Shard {
         slot.state = SlotState::Idle(Some(activation));
         None
     }
+}
+
+/// Returns whether the node starts posts and reminders. It does not if they might be cancelled by a shutdown, of this
+/// node or of the leader. They are stored, so the coordinator wakes their entities again.
+fn starts_background_work(node: &EntityNode) -> bool {
+    !node.host.is_shutting_down.load(Ordering::Relaxed) && !node.router.hold.is_active()
 }
 
 /// Queues a request for its entity. A request of another epoch is ignored.
@@ -248,6 +288,9 @@ pub(crate) fn deliver(
     now: Instant,
 ) -> Result<(), EntityError> {
     let Request { key, epoch, id, first_unanswered, timeout_ms, is_resent, message, payload, .. } = request;
+    let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
+    let (cbor, envelope) = Envelope::open(payload);
+    let payload = Bytes::copy_from_slice(cbor);
     let mut shard = node.host.shard(type_index, shard_of(key)).lock();
     let Some(shard) = shard.as_mut().filter(|shard| shard.ownership.fence.epoch == epoch && !shard.is_draining) else {
         return Ok(());
@@ -257,26 +300,28 @@ pub(crate) fn deliver(
         Err(error) if node.types[type_index].is_durable() => ("unknown", Err(Box::new(error))),
         Err(error) => return Err(error),
     };
-    let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
     let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
     let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
-    let payload = Bytes::copy_from_slice(payload);
-    let call = Call { id, first_unanswered, deadline, name, payload, trace, reply_to };
-    shard.mailbox(node, key, now).push(IncomingCall { call, is_resent, handler, _permit: permit }, now)
+    let call = Call { id, first_unanswered, deadline, name, payload, envelope, trace, reply_to };
+    let _reservation = (permit, Arc::clone(&shard.queued_calls));
+    let incoming = IncomingCall { call, is_resent, received_at: now, has_successor: false, handler, _reservation };
+    shard.mailbox(node, key, now).push(incoming, now)
 }
 
 /// Lets an entity read its inbox.
 pub(crate) fn wake_for_mail(node: &Arc<EntityNode>, entity: &EntityId) {
     with_shard_of(node, entity, |shard| {
         let has_inbox = node.types[shard.ownership.type_index()].is_durable();
-        (has_inbox && !shard.is_draining).then(|| shard.mailbox(node, &entity.key, Instant::now()).has_mail = true)
+        let may_start = has_inbox && !shard.is_draining && starts_background_work(node);
+        may_start.then(|| shard.mailbox(node, &entity.key, Instant::now()).has_mail = true)
     });
 }
 
 /// Lets an entity handle its due reminders.
 pub(crate) fn wake(node: &Arc<EntityNode>, entity: &EntityId, now_ms: u64) {
     with_shard_of(node, entity, |shard| {
-        (!shard.is_draining).then(|| shard.mailbox(node, &entity.key, Instant::now()).wake_ms = Some(now_ms))
+        let may_start = !shard.is_draining && starts_background_work(node);
+        may_start.then(|| shard.mailbox(node, &entity.key, Instant::now()).wake_ms = Some(now_ms))
     });
 }
 
@@ -294,7 +339,7 @@ pub(crate) fn break_cycle(node: &EntityNode, call: MessageId, cycle: &[EntityId]
     };
     let Some((copies, request)) = with_shard_of(node, entity, withdraw) else { return };
     for copy in copies {
-        copy.reply_to.reject(node, request, EntityError::Cycle(cycle.iter().map(EntityId::to_string).collect()));
+        copy.reply_to.reject(node, request, cycles::cycle_error(cycle));
     }
 }
 
@@ -324,48 +369,16 @@ pub(crate) fn assign(
                 type_name: node.types[type_index].name,
                 since: Instant::now(),
                 loan,
+                draining: CancellationToken::new(),
                 is_over: AtomicBool::new(false),
             });
             *shard = Some(Shard::new(ownership, false));
         }
-        Some(shard) if route.is_draining && !shard.is_draining => {
-            shard.is_draining = true;
-            node.spawn(drain(Arc::clone(node), Arc::clone(&shard.ownership)));
+        Some(shard) => {
+            if route.is_draining && shard.start_draining() {
+                node.spawn(drain::run(Arc::clone(node), Arc::clone(&shard.ownership)));
+            }
         }
-        Some(_) => {}
-    }
-}
-
-/// Releases a shard once its running handlers have finished and their changes are committed.
-async fn drain(node: Arc<EntityNode>, ownership: Arc<Ownership>) {
-    let time_limit = *node.host.drain_timeout.lock();
-    wait_for_handlers(&ownership, time_limit.unwrap_or(DRAIN_TIMEOUT)).await;
-    let has_committed =
-        || node.host.runs.of_shard(&ownership).iter().any(|run| run.has_committed.load(Ordering::Relaxed));
-    if time_limit.is_none() && has_committed() {
-        wait_for_handlers(&ownership, COMMITTED_DRAIN_TIMEOUT - DRAIN_TIMEOUT).await;
-    }
-    finish_drain(&node, &ownership, ToCoordinator::Released(ownership.fence)).await;
-}
-
-async fn wait_for_handlers(ownership: &Arc<Ownership>, time_limit: Duration) {
-    let deadline = Instant::now() + time_limit;
-    // The shard and this task have a reference each.
-    while Arc::strong_count(ownership) > 2 && Instant::now() < deadline {
-        sleep(DRAIN_POLL_INTERVAL).await;
-    }
-}
-
-/// Cancels the remaining handlers of a shard, releases it, and tells the coordinator.
-async fn finish_drain(node: &EntityNode, ownership: &Arc<Ownership>, notice: ToCoordinator) {
-    let cancelled = node.host.runs.of_shard(ownership);
-    let _ = timeout(DRAIN_TIMEOUT, join_all(cancelled.iter().map(|run| run.excuse_attempt(true)))).await;
-    let mut shard = node.host.shard(ownership.type_index(), ownership.fence.shard).lock();
-    if let Some(drained) = shard.take_if(|shard| Arc::ptr_eq(&shard.ownership, ownership)) {
-        // Routes that are on their way may still name this epoch. Serving it again would skip the dropped calls.
-        *shard = Some(Shard::new(Arc::clone(ownership), true));
-        release(node, drained);
-        node.session.send(&notice);
     }
 }
 

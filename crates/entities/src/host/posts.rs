@@ -1,11 +1,15 @@
 //! Lets a running entity handle its posts, one in each turn.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::activation::{Activation, Runner};
 use super::committer::Waiter;
+use super::ending::{Ending, LOST_HANDLER};
 use super::inbox::Inbox;
-use super::run::{Cause, Ending};
+use super::run::Cause;
+use crate::envelope::Envelope;
+use crate::error::EntityError;
 use crate::ids::MessageId;
 use crate::mail::{Content, MailChange, Post};
 use crate::record::Reminder;
@@ -44,8 +48,19 @@ impl Runner {
         };
         let failing_since_ms = retry.map(|retry| retry.since_ms).or_else(|| inbox.waiting_since_ms(post.origin));
         let handler = self.definition.handler(&name).map(|handler| handler.run);
-        let run = self.new_run(activation, Cause::Post { id, name, payload, failing_since_ms });
-        match self.execute(activation, &run, handler, may_be_retry).await {
+        let (message, envelope) = Envelope::open(&payload);
+        let (payload, stored_ms) = (payload.slice_ref(message), post.origin.map(|origin| origin.stored_ms));
+        let run = self.new_run(activation, Cause::Post { id, name, payload, envelope, stored_ms, failing_since_ms });
+        let ending = if activation.record.lock().record.committed_posts.contains(&id) {
+            // Only its outcome is left to report.
+            run.has_committed.store(true, Ordering::Relaxed);
+            run.finish(Err(EntityError::Invalid(LOST_HANDLER.to_owned())), true).await
+        } else if let Some(ending) = run.check_key(true).await {
+            ending
+        } else {
+            self.execute(activation, &run, handler, may_be_retry).await
+        };
+        match ending {
             Ending::Handled | Ending::HandedOver => {}
             Ending::Retried(retry) => inbox.held.hold(post.origin, retry),
             Ending::Failed => {
@@ -72,7 +87,7 @@ impl Runner {
             if let Content::Reminder { name, period_ms } = content
                 && pending.record.reminders.iter().all(|reminder| reminder.name != name)
             {
-                pending.record.reminders.push(Reminder { name, due_ms: self.node.now_ms(), period_ms });
+                pending.record.reminders.push(Reminder::new(name, self.node.now_ms(), period_ms));
             }
             pending.add_mail(MailChange::Consume(id), self.definition.name, &self.key);
         }

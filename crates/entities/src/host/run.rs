@@ -1,4 +1,5 @@
-//! One run of a handler, and what its end changes in the entity's record.
+//! One run of a handler: its cause, its attempts, and what the handler says about it. [`ending`](super::ending) records
+//! its result.
 //!
 //! A run is shared, since others than its own task act on it: the handler's context commits in the middle, and the node
 //! ends it when its process is about to die.
@@ -9,26 +10,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use starling_codec::UnknownFields;
+use starling_codec::cbor::decode_refusing_unknown;
 use starling_context::Trace;
 use tokio::time::{Instant, sleep};
 
 use super::committer::{Answer, PendingRecord, Waiter};
 use super::{Ownership, ReplyTo};
-use crate::clock::millis;
 use crate::codec;
+use crate::envelope::Envelope;
 use crate::error::EntityError;
+use crate::gate::Feature;
 use crate::ids::{EntityId, Epoch, MessageId};
-use crate::mail::{Content, MailChange, POST_BYTES_MAX, StoredDeadLetter};
+use crate::mail::{MailChange, POST_BYTES_MAX};
 use crate::node::EntityNode;
 use crate::receipts::Outcome;
 use crate::record::Reminder;
 use crate::registry::Persistence;
-use crate::retries::Retry;
 use crate::suspicions::{LOAD_PAUSE_MINUTES, Suspect};
 
-/// The time until a failed reminder is repeated, unless its period is shorter.
-const REMINDER_RETRY_MS: u64 = 10_000;
 /// The longest wait for the network to find out whether the process of an earlier attempt has ended.
 const FATE_TIMEOUT: Duration = Duration::from_secs(10);
 const FATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,8 +48,17 @@ pub(crate) struct Run {
     pub(super) has_committed: AtomicBool,
     /// True while the state is being decoded, migrated or created.
     pub(super) is_loading: AtomicBool,
-    /// Set once the handler of a post has asked for a retry.
-    pub(super) retry_reason: OnceLock<String>,
+    /// Set, with the reason, once the handler has refused its message.
+    pub(crate) refusal: OnceLock<(Refusal, String)>,
+}
+
+/// What follows when the changes of a handler are undone at its own request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// The post gets another attempt.
+    Retry,
+    /// The failure is final.
+    Fail,
 }
 
 /// What a run handles.
@@ -57,6 +68,9 @@ pub(super) enum Cause {
         id: MessageId,
         name: String,
         payload: Bytes,
+        envelope: Envelope,
+        /// The time of its commit, if that is known.
+        stored_ms: Option<u64>,
         /// The start of the time for its retries, if that is before this attempt.
         failing_since_ms: Option<u64>,
     },
@@ -66,25 +80,15 @@ pub(super) enum Cause {
     },
 }
 
-/// What has become of the cause of a run.
-pub(super) enum Ending {
-    Handled,
-    Failed,
-    /// The post stays in the inbox until its next attempt.
-    Retried(Retry),
-    /// The post stays in the inbox, since another program may load its entity.
-    Blocked(EntityError),
-    /// The shard's next owner gets it.
-    HandedOver,
-}
-
 /// A message whose sender waits for the outcome.
 pub(super) struct Call {
     pub(super) id: MessageId,
     pub(super) first_unanswered: u64,
     pub(super) deadline: Instant,
     pub(super) name: &'static str,
+    /// The message, without its envelope.
     pub(super) payload: Bytes,
+    pub(super) envelope: Envelope,
     pub(super) trace: Option<Trace>,
     pub(super) reply_to: ReplyTo,
 }
@@ -117,7 +121,14 @@ impl Cause {
         }
     }
 
-    fn suspect(&self) -> Suspect {
+    pub(super) fn envelope(&self) -> Option<&Envelope> {
+        match self {
+            Cause::Call(Call { envelope, .. }) | Cause::Post { envelope, .. } => Some(envelope),
+            Cause::Reminder { .. } => None,
+        }
+    }
+
+    pub(super) fn suspect(&self) -> Suspect {
         match self {
             Cause::Call(Call { id, .. }) | Cause::Post { id, .. } => Suspect::Message(*id),
             Cause::Reminder { reminder, .. } => Suspect::Reminder(reminder.name.clone()),
@@ -132,12 +143,12 @@ impl Run {
 
     pub(crate) fn message_id(&self) -> Option<MessageId> {
         match &self.cause {
-            Cause::Call(Call { id, .. }) | Cause::Post { id, .. } => Some(*id),
+            Cause::Call(Call { id, envelope, .. }) | Cause::Post { id, envelope, .. } => envelope.id.or(Some(*id)),
             Cause::Reminder { .. } => None,
         }
     }
 
-    pub(super) fn entity(&self) -> EntityId {
+    pub(crate) fn entity(&self) -> EntityId {
         self.node.entity_id(self.ownership.type_index(), Arc::clone(&self.key))
     }
 
@@ -150,13 +161,72 @@ impl Run {
         self.persistence().is_some()
     }
 
+    /// Decodes the message. A field that this program does not know is ignored only if it has its default, or if the
+    /// sender has an earlier or unrecorded version.
+    pub(crate) fn decode_message<M: DeserializeOwned>(&self, cbor: &[u8]) -> Result<M, EntityError> {
+        let own_version = self.persistence().map_or(u32::MAX, |persistence| persistence.version);
+        let Some(envelope) = self.cause.envelope().filter(|envelope| envelope.version >= own_version) else {
+            return codec::decode(cbor).map_err(EntityError::Message);
+        };
+        decode_refusing_unknown(cbor, &envelope.defaults).map_err(|why| {
+            if codec::decode::<M>(cbor).is_err() {
+                return EntityError::Message(why);
+            }
+            // A program that knows the field may be on its way, even if its VERSION is the same.
+            self.request_retry(&why);
+            EntityError::Message(format!(
+                "{why}: upgrade the node of {}, and raise VERSION when a message gains or loses a field",
+                self.entity()
+            ))
+        })
+    }
+
+    /// Encodes the handler's answer. An `Err` fails a post, and so does an answer that cannot be reported as requested.
+    pub(crate) fn encode_answer<R: Serialize + DeserializeOwned>(&self, answer: &R) -> Outcome {
+        let encoded = codec::encode_bounded(answer);
+        if let Cause::Post { envelope, .. } = &self.cause {
+            let problem = match &encoded {
+                Ok(bytes) if bytes.len() <= POST_BYTES_MAX => None,
+                Ok(bytes) => Some(format!("it has {} bytes, and the limit is {POST_BYTES_MAX}", bytes.len())),
+                Err(why) => Some(why.clone()),
+            };
+            if codec::is_err(answer) {
+                let error = encoded.as_deref().ok().and_then(codec::describe_err).or(problem).unwrap_or_default();
+                self.refuse(Refusal::Retry, &format!("the handler has returned an error: {error}"));
+            } else if let Some(problem) = problem.filter(|_| envelope.return_address().is_some()) {
+                self.refuse(Refusal::Fail, &format!("its answer cannot be reported: {problem}"));
+            }
+        }
+        encoded.map_err(|why| Box::new(EntityError::Reply(why)))
+    }
+
     /// Returns false unless the run handles a post.
     pub(crate) fn request_retry(&self, reason: &str) -> bool {
         let is_post = matches!(self.cause, Cause::Post { .. });
         if is_post {
-            self.retry_reason.get_or_init(|| shorten(reason));
+            self.refuse(Refusal::Retry, &format!("the handler has asked for a retry: {reason}"));
         }
         is_post
+    }
+
+    /// Lets the run fail when its handler returns. The first refusal counts.
+    pub(crate) fn refuse(&self, refusal: Refusal, reason: &str) {
+        self.refusal.get_or_init(|| (refusal, shorten(reason)));
+    }
+
+    /// The error of a run whose handler has refused its message.
+    pub(super) async fn refusal_error(&self, refusal: Refusal, reason: &str) -> EntityError {
+        if refusal == Refusal::Retry {
+            return EntityError::Invalid(reason.to_owned());
+        }
+        // Release 0.5.0 cannot read the error of a call, neither as an answer nor in a receipt.
+        if matches!(self.cause, Cause::Call(_))
+            && self.is_durable()
+            && let Err(EntityError::Unsupported(why)) = self.node.session.require(Feature::FailedCalls).await
+        {
+            return EntityError::Unsupported(format!("{why}; the handler has failed: {reason}"));
+        }
+        if self.is_durable() { EntityError::Failed(reason.to_owned()) } else { EntityError::Invalid(reason.to_owned()) }
     }
 
     /// Finds out which earlier attempts have ended their processes.
@@ -209,22 +279,6 @@ impl Run {
         }
     }
 
-    /// Commits the handler's changes so far, and waits for all earlier ones. If there are any of its own, the message
-    /// counts as handled from then on, since another attempt would apply them twice.
-    pub(crate) async fn commit(&self, change: Change) {
-        {
-            let mut pending = self.record.lock();
-            let reminders_before = self.reminders_in(&pending);
-            if change.state.is_some() || !change.posts.is_empty() || change.reminders != reminders_before {
-                self.apply(change, &mut pending);
-                let unfinished = EntityError::Interrupted("it was cancelled, or its node was lost".to_owned());
-                self.note_handled(&mut pending, &Err(Box::new(unfinished)));
-                self.has_committed.store(true, Ordering::Relaxed);
-            }
-        }
-        self.wait_for_commit().await;
-    }
-
     /// Never returns if the shard is lost first, which cancels the entity's task.
     pub(super) async fn wait_for_commit(&self) {
         if !self.node.host.committer.commit_and_wait(&self.ownership, &self.key, &self.record).await {
@@ -239,93 +293,12 @@ impl Run {
             && let Some(index) = reminders.iter().position(|other| other == reminder)
             && !self.has_committed.load(Ordering::Relaxed)
         {
-            match reminder.period_ms {
-                Some(period) => {
-                    reminders[index].due_ms = now_ms.saturating_add(period.get() - (now_ms - reminder.due_ms) % period);
-                }
+            match reminder.next_after(*now_ms) {
+                Some(next) => reminders[index] = next,
                 None => drop(reminders.remove(index)),
             }
         }
         reminders
-    }
-
-    /// Records the end of the handler, and queues the commit and the answer.
-    pub(super) async fn finish(&self, handled: Result<(Outcome, Change), EntityError>, must_store: bool) -> Ending {
-        let has_failed = match &handled {
-            Ok((outcome, _)) => self.log_refusal(outcome),
-            Err(_) => true,
-        };
-        self.node.host.runs.count(self.ownership.type_index(), has_failed);
-        // The change and its receipt must be committed together.
-        let (ending, outcome) = {
-            let mut pending = self.record.lock();
-            let was_marked =
-                !pending.record.suspicions.is_empty() && pending.record.suspicions.remove(&self.cause.suspect());
-            pending.is_dirty |= must_store || was_marked || self.has_committed.load(Ordering::Relaxed);
-            let (ending, outcome) = match handled {
-                Ok((outcome, change)) => {
-                    self.apply(change, &mut pending);
-                    (Ending::Handled, outcome)
-                }
-                Err(error) => match self.keep_post(&error, &mut pending) {
-                    Some(ending) => (ending, Err(Box::new(error))),
-                    None => (Ending::Failed, Err(Box::new(self.fail(error, &mut pending)))),
-                },
-            };
-            if matches!(ending, Ending::Handled | Ending::Failed) {
-                self.note_handled(&mut pending, &outcome);
-            }
-            if !pending.record.reminders.is_empty() {
-                pending.limit_reminders(self.node.now_ms());
-            }
-            (ending, outcome)
-        };
-        self.answer(outcome).await;
-        ending
-    }
-
-    /// Logs the answer to a post if it is an `Err`, which nobody else sees. Returns whether it is.
-    fn log_refusal(&self, outcome: &Outcome) -> bool {
-        let (Cause::Post { id, name, .. }, Ok(answer)) = (&self.cause, outcome) else { return false };
-        let Some(error) = codec::describe_err(answer) else { return false };
-        tracing::warn!(
-            entity = %self.entity(),
-            message_type = ?name,
-            %id,
-            error = ?shorten(&error),
-            "the handler of a post has returned an error, which is final; `Context::retry_post` asks for a retry"
-        );
-        true
-    }
-
-    /// Keeps a failed post in the inbox, if it gets another attempt.
-    fn keep_post(&self, error: &EntityError, pending: &mut PendingRecord) -> Option<Ending> {
-        let Cause::Post { id, name, failing_since_ms, .. } = &self.cause else { return None };
-        let may_pass = match error {
-            EntityError::Load(_) => return Some(Ending::Blocked(error.clone())),
-            EntityError::Crashed(_) => false,
-            EntityError::Panicked(_) | EntityError::TimedOut { .. } => true,
-            // The host of a later version may be restarting.
-            EntityError::UnknownMessage { .. } | EntityError::Message(_) => {
-                self.node.session.roster().rollouts.contains_key(self.ownership.type_name)
-            }
-            _ => self.retry_reason.get().is_some(),
-        };
-        if !may_pass || self.has_committed.load(Ordering::Relaxed) {
-            return None;
-        }
-        let now_ms = self.node.now_ms();
-        let timeout_ms = millis(self.persistence()?.post_retry_timeout);
-        let is_first_failure = pending.record.retries.find(*id).is_none();
-        if !pending.record.retries.schedule(*id, failing_since_ms.unwrap_or(now_ms), timeout_ms, now_ms) {
-            return None;
-        }
-        if is_first_failure {
-            let error = error.to_string();
-            tracing::warn!(entity = %self.entity(), message_type = ?name, ?error, "a post has failed, and is retried");
-        }
-        pending.is_dirty = true;
-        pending.record.retries.find(*id).map(Ending::Retried)
     }
 
     /// Queues the commit of the record, and behind it the answer of a call.
@@ -342,77 +315,6 @@ impl Run {
         }
         if let Some(call) = call.filter(|_| !ownership.is_over()) {
             call.reply_to.answer(node, ownership.request_id(key, call.id.sequence), outcome);
-        }
-    }
-
-    fn apply(&self, change: Change, pending: &mut PendingRecord) {
-        pending.is_dirty |= change.state.is_some() || change.reminders != pending.record.reminders;
-        pending.record.reminders = change.reminders;
-        if let Some(state) = change.state {
-            pending.record.state = state;
-            pending.record.unknown_fields = change.unknown_fields;
-        }
-        change.posts.into_iter().for_each(|post| pending.add_mail(post, self.ownership.type_name, &self.key));
-    }
-
-    /// Keeps the message from being handled again.
-    fn note_handled(&self, pending: &mut PendingRecord, outcome: &Outcome) {
-        match &self.cause {
-            Cause::Call(call) => {
-                let now_ms = self.node.now_ms();
-                let deadline_ms = now_ms + call.deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
-                pending.record.receipts.expire(now_ms);
-                pending.record.receipts.insert(call.id, call.first_unanswered, deadline_ms, outcome.clone());
-            }
-            Cause::Post { id, .. } if !self.has_committed.load(Ordering::Relaxed) => {
-                pending.record.retries.remove(*id);
-                pending.add_mail(MailChange::Consume(*id), self.ownership.type_name, &self.key);
-            }
-            Cause::Post { .. } | Cause::Reminder { .. } => {}
-        }
-    }
-
-    /// Records a failure, and returns the error for the caller.
-    fn fail(&self, error: EntityError, pending: &mut PendingRecord) -> EntityError {
-        let (has_committed, has_crashed) =
-            (self.has_committed.load(Ordering::Relaxed), matches!(error, EntityError::Crashed(_)));
-        let error = if has_committed { EntityError::Interrupted(error.to_string()) } else { error };
-        let (entity, name) = (self.entity(), self.cause.name());
-        match &self.cause {
-            Cause::Reminder { .. } if has_crashed => pending.record.reminders.retain(|other| other.name != name),
-            Cause::Reminder { reminder, now_ms } => {
-                tracing::warn!(%entity, reminder = ?name, %error, "a reminder has failed");
-                let failed = pending.record.reminders.iter_mut().find(|other| *other == reminder && !has_committed);
-                let delay_ms = reminder.period_ms.map_or(u64::MAX, u64::from).min(REMINDER_RETRY_MS);
-                failed.into_iter().for_each(|failed| failed.due_ms = now_ms.saturating_add(delay_ms));
-                pending.is_dirty = true;
-                return error;
-            }
-            Cause::Call(_) if !has_crashed => return error,
-            Cause::Call(_) | Cause::Post { .. } => {}
-        }
-        tracing::error!(%entity, message_type = ?name, %error, "a message is set aside as a dead letter");
-        pending.is_dirty = true;
-        if self.is_durable() {
-            let (content, at_ms) = (self.dead_content(has_committed), self.node.now_ms());
-            let letter = StoredDeadLetter { entity, content, reason: error.to_string(), at_ms };
-            pending.add_mail(MailChange::SetAside(letter), self.ownership.type_name, &self.key);
-        }
-        error
-    }
-
-    fn dead_content(&self, has_committed: bool) -> Content {
-        let name = self.cause.name().to_owned();
-        match &self.cause {
-            Cause::Reminder { reminder, .. } if !has_committed || reminder.period_ms.is_some() => {
-                Content::Reminder { name, period_ms: reminder.period_ms }
-            }
-            Cause::Call(Call { payload, .. }) | Cause::Post { payload, .. }
-                if !has_committed && payload.len() <= POST_BYTES_MAX =>
-            {
-                Content::Message { name, payload: payload.clone() }
-            }
-            _ => Content::Discarded { name },
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The running handlers of a node. It logs those that are stuck, and ends the one whose thread has crashed.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use super::run::Run;
 
 /// The time after which a handler counts as stuck. It is logged then, and whenever its time has doubled.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// The time after which a handler makes its shard a poor choice for a move.
+const BUSY_AFTER: Duration = Duration::from_millis(100);
 /// The largest number of stuck handlers that are logged at a time.
 const LOGGED_MAX: usize = 10;
 /// The time for the answer of a volatile entity to leave a process that is about to die.
@@ -88,6 +90,22 @@ impl Runs {
         let [ended, failed] = &self.counts[type_index];
         ended.fetch_add(1, Ordering::Relaxed);
         failed.fetch_add(has_failed.into(), Ordering::Relaxed);
+    }
+
+    pub(super) fn ended(&self, type_index: usize) -> u64 {
+        self.counts[type_index][0].load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.running.lock().is_empty()
+    }
+
+    /// The index of the type and the shard, for each shard that has a slow handler.
+    pub(crate) fn busy_shards(&self) -> Vec<(u32, u8)> {
+        let (running, now) = (self.running.lock(), Instant::now());
+        let slow = running.values().take_while(|running| now.saturating_duration_since(running.started) >= BUSY_AFTER);
+        let fences = slow.map(|running| running.run.ownership.fence);
+        Vec::from_iter(fences.map(|fence| (fence.type_index, fence.shard)).collect::<BTreeSet<_>>())
     }
 
     /// The numbers of a type's ended, failed and stuck runs.

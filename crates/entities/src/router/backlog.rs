@@ -6,14 +6,18 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{RouterShard, Source, Submission, WINDOW, enqueue};
+use super::{RouterShard, Source, Submission, WINDOW, cycles, enqueue};
 use crate::error::EntityError;
 use crate::ids::shard_of;
 use crate::node::EntityNode;
+
+/// The interval at which a waiting handler looks up the call behind which it waits.
+const CYCLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The bound on the unanswered calls of one [`Source`] to one entity, and the calls that wait before it.
 pub(super) struct Window {
@@ -29,7 +33,8 @@ struct WaitingCall {
 }
 
 /// Identifies a backlog.
-struct BacklogId {
+#[derive(Clone)]
+pub(super) struct BacklogId {
     type_index: usize,
     key: Arc<str>,
     source: Source,
@@ -55,18 +60,18 @@ impl Window {
         Some([window, capacity])
     }
 
-    /// Adds a call to the backlog. The result is for [`wait_for_admission`].
+    /// Adds a call to the backlog. The results are for [`wait_for_admission`].
     pub(super) fn defer(
         &mut self,
         node: &Arc<EntityNode>,
         submission: Submission,
         source: Source,
-    ) -> oneshot::Receiver<u64> {
+    ) -> (BacklogId, oneshot::Receiver<u64>) {
+        let content = &submission.content;
+        let id = BacklogId { type_index: content.type_index, key: Arc::clone(&content.key), source };
         let backlog = self.backlog.get_or_insert_with(|| {
-            let content = &submission.content;
-            let id = BacklogId { type_index: content.type_index, key: Arc::clone(&content.key), source };
             node.router.backlogs.fetch_add(1, Ordering::AcqRel);
-            node.spawn(admit_all(Arc::clone(node), id, Arc::clone(&self.permits)));
+            node.spawn(admit_all(Arc::clone(node), id.clone(), Arc::clone(&self.permits)));
             VecDeque::new()
         });
         if backlog.len() == backlog.capacity() {
@@ -76,28 +81,51 @@ impl Window {
         }
         let (admitted, admission) = oneshot::channel();
         backlog.push_back(WaitingCall { submission, admitted });
-        admission
+        (id, admission)
     }
 }
 
 /// Waits for the sequence number of a deferred call. After an error, the call was not sent.
 pub(super) async fn wait_for_admission(
     node: &EntityNode,
+    id: BacklogId,
     mut admission: oneshot::Receiver<u64>,
     deadline: Instant,
-    source: Source,
 ) -> Result<u64, EntityError> {
-    if let Ok(admitted) = timeout_at(deadline, &mut admission).await {
-        return admitted.map_err(|_| EntityError::Closed);
-    }
+    let error = tokio::select! {
+        biased;
+        admitted = &mut admission => return admitted.map_err(|_| EntityError::Closed),
+        () = sleep_until(deadline) => match node.router.hold.applies_to(id.source) {
+            true => EntityError::Unavailable("the leader is stopping, and calls wait for its successor".to_owned()),
+            false => EntityError::Full,
+        },
+        cycle = find_cycle(node, &id), if id.source == Source::Handler => cycle,
+    };
     admission.close();
-    admission.try_recv().map_err(|_| {
-        if node.router.hold.applies_to(source) {
-            EntityError::Unavailable("the leader is stopping, and calls wait for its successor".to_owned())
-        } else {
-            EntityError::Full
+    admission.try_recv().map_err(|_| error)
+}
+
+/// Returns once the window can never have room, because its entity waits for the current handler.
+async fn find_cycle(node: &EntityNode, id: &BacklogId) -> EntityError {
+    loop {
+        // While the oldest call is unhandled, so are all others. No call has the sequence number 0.
+        let oldest = oldest_call_if_full(node, id).unwrap_or(0);
+        let wait = cycles::wait_behind(node, node.entity_id(id.type_index, Arc::clone(&id.key)), oldest);
+        if let Ok(cycle) = timeout(CYCLE_CHECK_INTERVAL, wait).await {
+            return cycle;
         }
-    })
+    }
+}
+
+/// The sequence number of the oldest unanswered call to an entity. `None` if the backlog waits for something else than
+/// room in its window.
+fn oldest_call_if_full(node: &EntityNode, id: &BacklogId) -> Option<u64> {
+    let mut shard = node.router.shard(id.type_index, shard_of(&id.key)).lock();
+    let queue = shard.queues.get_mut(&id.key)?;
+    let window = queue.window(id.source);
+    let next_units = window.backlog.as_ref()?.front().map_or(1, |call| call.submission.window_units());
+    let is_full = window.permits.available_permits() < next_units as usize;
+    queue.calls.front().filter(|_| is_full).map(|call| call.sequence)
 }
 
 /// Queues the calls of a backlog until it is empty. `window` keeps the entity's queue in use meanwhile.
@@ -117,9 +145,10 @@ async fn admit_all(node: Arc<EntityNode>, id: BacklogId, window: Arc<Semaphore>)
         if node.router.capacity.is_closed() {
             break;
         }
-        let call = submission.into_call(&node.router, permits);
+        let (mut call, now) = (submission.into_call(&node.router, permits), Instant::now());
+        call.extend_if_tell(now);
         if admitted.send(call.sequence).is_ok()
-            && let Some((call, error)) = enqueue(&node, &mut shard, call, Instant::now())
+            && let Some((call, error)) = enqueue(&node, &mut shard, call, now)
         {
             call.reject(error);
         }

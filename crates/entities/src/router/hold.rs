@@ -1,4 +1,4 @@
-//! Holds back new calls before the leader stops. The calls of handlers still pass, so that all handlers can finish.
+//! Holds back new calls, posts and reminders before the leader stops. The calls of handlers still pass, so that all handlers can finish.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,11 @@ pub(crate) struct Hold(watch::Sender<bool>);
 impl Hold {
     /// Returns whether a new call must wait.
     pub(super) fn applies_to(&self, source: Source) -> bool {
-        source == Source::Program && *self.0.borrow()
+        source == Source::Program && self.is_active()
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        *self.0.borrow()
     }
 
     pub(super) async fn wait_for_release(&self) {
@@ -32,15 +36,15 @@ impl Hold {
     }
 }
 
-/// Holds back new calls, and tells the coordinator when the earlier ones are answered.
+/// Holds back new calls, and tells the coordinator when the earlier ones are answered and no handler runs.
 pub(crate) fn begin(node: &Arc<EntityNode>) {
     if node.router.hold.0.send_replace(true) {
         return;
     }
     let holder = Arc::clone(node);
     node.spawn(async move {
-        while *holder.router.hold.0.borrow() {
-            if holder.router.has_no_calls() {
+        while holder.router.hold.is_active() {
+            if holder.router.has_no_calls() && holder.host.runs.is_empty() {
                 return holder.session.send(&ToCoordinator::CallsAnswered);
             }
             sleep(POLL_INTERVAL).await;

@@ -57,6 +57,7 @@ async fn run(node: Arc<EntityNode>, peer: NodeId, outbox: Arc<Outbox>) {
             while !rest.is_empty() {
                 match wire::take_item(&mut rest)? {
                     ToRouter::Answer(request, outcome) => super::answer(&node, request, outcome),
+                    ToRouter::Progress(first) => super::deadlines::extend_tells(&node, first),
                     ToRouter::Rejection(request, error) => super::reject(&node, request, error),
                 }
             }

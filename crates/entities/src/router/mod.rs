@@ -3,13 +3,16 @@
 //!
 //! - `links`: the connections to hosts. `cycles`: finds handlers that wait for each other. `tells`: flushes.
 //! - `hold`: holds back calls before the leader stops. `backlog`: the calls that wait to be queued.
+//! - `deadlines`: extends tells, and fails late calls.
 
 mod backlog;
 pub(crate) mod cycles;
+pub(crate) mod deadlines;
 pub(crate) mod hold;
 pub(crate) mod links;
 pub(crate) mod tells;
 
+use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -26,6 +29,7 @@ use self::backlog::Window;
 use crate::error::EntityError;
 use crate::host::{self, ReplyTo};
 use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, SHARDS, check_length, shard_of};
+use crate::metrics::LatencyRecorder;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::receipts::Outcome;
@@ -57,12 +61,16 @@ pub(crate) struct Router {
     backlogs: AtomicUsize,
     unreported: tells::UnreportedFailures,
     links: links::Links,
-    waits: cycles::Waits,
+    pub(crate) waits: cycles::Waits,
+    /// For each type, the time from a `send` to its end.
+    pub(crate) latencies: Vec<LatencyRecorder>,
 }
 
 #[derive(Default)]
 struct RouterShard {
     route: Option<(NodeId, Epoch)>,
+    /// Set while the shard has no route because it is moving.
+    draining_since: Option<Instant>,
     /// The connection on which all calls were sent, if the owner is another node.
     link: Option<Arc<Outbox>>,
     queues: HashMap<Arc<str>, KeyQueue>,
@@ -74,6 +82,8 @@ struct KeyQueue {
     window: Window,
     /// The window of calls from handlers. In the other one, they could wait for calls that wait for them.
     handler_window: Option<Window>,
+    /// The time of the entity's last response.
+    answered_at: Option<Instant>,
 }
 
 /// The code that makes a call.
@@ -88,7 +98,7 @@ enum Source {
 pub(crate) struct NewCall {
     pub(crate) type_index: usize,
     pub(crate) key: Arc<str>,
-    pub(crate) message: &'static str,
+    pub(crate) message: Cow<'static, str>,
     pub(crate) payload: Bytes,
     pub(crate) timeout: Duration,
 }
@@ -142,6 +152,7 @@ impl Router {
             unreported: tells::UnreportedFailures::new(),
             links: links::Links::default(),
             waits: cycles::Waits::default(),
+            latencies: (0..types).map(|_| LatencyRecorder::default()).collect(),
         }
     }
 
@@ -214,11 +225,23 @@ impl Call {
         Ok(())
     }
 
+    fn record_latency(&self, node: &EntityNode, now: Instant) {
+        if matches!(self.completion, Completion::Reply(_)) {
+            let latency = (now + self.content.timeout).saturating_duration_since(self.deadline);
+            node.router.latencies[self.content.type_index].record(latency);
+        }
+    }
+
+    fn expire(self, node: &EntityNode, error: EntityError, now: Instant) {
+        self.record_latency(node, now);
+        self.complete(Err(Box::new(error)));
+    }
+
     fn complete(self, outcome: Outcome) {
         match (self.completion, outcome) {
             // An error means that the caller has stopped waiting.
             (Completion::Reply(reply), outcome) => drop(reply.send(outcome)),
-            (Completion::Tell { failures, .. }, Err(error)) => failures.record(self.content.message, &error),
+            (Completion::Tell { failures, .. }, Err(error)) => failures.record(&self.content.message, &error),
             (Completion::Tell { .. }, Ok(_)) => {}
         }
     }
@@ -232,7 +255,7 @@ impl Call {
 
 impl KeyQueue {
     fn new() -> KeyQueue {
-        KeyQueue { calls: VecDeque::with_capacity(1), window: Window::new(), handler_window: None }
+        KeyQueue { calls: VecDeque::with_capacity(1), window: Window::new(), handler_window: None, answered_at: None }
     }
 
     fn window(&mut self, source: Source) -> &mut Window {
@@ -268,12 +291,12 @@ pub(crate) async fn submit(
     let trace = Trace::send(Subject {
         entity: Some(node.types[content.type_index].name),
         key: Some(&content.key),
-        message_type: Some(content.message),
+        message_type: Some(&content.message),
         ..Subject::default()
     });
     let source = cycles::CURRENT_ENTITY.try_with(|_| Source::Handler).unwrap_or(Source::Program);
     let deadline = now + content.timeout;
-    let admission = {
+    let (backlog, admission) = {
         let mut shard = router.shard(content.type_index, shard_of(&content.key)).lock();
         if router.capacity.is_closed() {
             return Err(EntityError::Closed);
@@ -287,7 +310,7 @@ pub(crate) async fn submit(
         }
         window.defer(node, submission, source)
     };
-    Box::pin(backlog::wait_for_admission(node, admission, deadline, source)).await
+    Box::pin(backlog::wait_for_admission(node, backlog, admission, deadline)).await
 }
 
 /// Adds a call to the queue of its key, and sends it if its shard has an owner. Returns a call that is rejected at once.
@@ -298,7 +321,7 @@ fn enqueue(
     now: Instant,
 ) -> Option<(Call, EntityError)> {
     renew_link(node, shard);
-    let RouterShard { route, link, queues } = shard;
+    let RouterShard { route, link, queues, .. } = shard;
     let Some(KeyQueue { calls, .. }) = queues.get_mut(&call.content.key) else {
         return Some((call, EntityError::Closed));
     };
@@ -385,6 +408,7 @@ pub(crate) fn set_route(
     is_draining: bool,
 ) {
     let mut shard = node.router.shard(type_index, shard).lock();
+    shard.draining_since = is_draining.then(|| shard.draining_since.unwrap_or_else(Instant::now));
     if shard.route == route {
         return;
     }
@@ -400,7 +424,7 @@ pub(crate) fn set_route(
 /// Forgets the owners of all shards.
 pub(crate) fn clear_routes(node: &EntityNode) {
     for mut shard in node.router.shards.iter().map(Mutex::lock) {
-        (shard.route, shard.link) = (None, None);
+        (shard.route, shard.link, shard.draining_since) = (None, None, None);
     }
 }
 
@@ -419,7 +443,11 @@ fn finish(node: &EntityNode, request: RequestId<'_>, complete: impl FnOnce(Call)
     let mut shard = node.router.shard(node.find_type(request.type_name)?, shard_of(request.key)).lock();
     let queue = shard.queues.get_mut(request.key)?;
     let index = queue.calls.binary_search_by_key(&request.sequence, |call| call.sequence).ok();
-    complete(queue.calls.remove(index.filter(|index| queue.calls[*index].epoch == request.epoch)?)?);
+    let call = queue.calls.remove(index.filter(|index| queue.calls[*index].epoch == request.epoch)?)?;
+    let now = Instant::now();
+    queue.answered_at = Some(now);
+    call.record_latency(node, now);
+    complete(call);
     // The timer removes the queue unless it is used again.
     Some(())
 }
@@ -437,45 +465,12 @@ pub(crate) async fn run_timer(node: Arc<EntityNode>) {
         for shard in &node.router.shards {
             let mut shard = shard.lock();
             if !shard.queues.is_empty() {
-                expire_calls(&node, &mut shard, now, refusal.as_deref());
+                deadlines::expire_calls(&node, &mut shard, now, refusal.as_deref());
             }
             if !shard.queues.is_empty() {
                 renew_link(&node, &mut shard);
             }
         }
         cycles::probe_waits(&node, now);
-    }
-}
-
-/// Fails the calls whose deadline has passed, and all unsent ones if the leader refuses this node.
-fn expire_calls(node: &EntityNode, shard: &mut RouterShard, now: Instant, refusal: Option<&str>) {
-    let is_over = |call: &Call| call.deadline <= now || (call.attempts == 0 && refusal.is_some());
-    let owner = shard.route.map(|(owner, _)| owner);
-    shard.queues.retain(|_, queue| {
-        if queue.calls.iter().any(is_over) {
-            let (expired, pending) = std::mem::take(&mut queue.calls).into_iter().partition(is_over);
-            queue.calls = pending;
-            for call in expired {
-                let error = expiry_error(node, &call, owner, refusal);
-                call.complete(Err(Box::new(error)));
-            }
-        }
-        !queue.is_unused()
-    });
-}
-
-fn expiry_error(node: &EntityNode, call: &Call, owner: Option<NodeId>, refusal: Option<&str>) -> EntityError {
-    let entity = node.entity_id(call.content.type_index, Arc::clone(&call.content.key));
-    let cause = node.session.problem().unwrap_or_else(|| match owner {
-        Some(owner) => format!("{entity} is on node {owner}, and is busy or cannot be reached"),
-        None => format!(
-            "no node hosts {entity}: start this program in a role other than `scheduler`; while the type's VERSION \
-             changes, the command `entities` shows for which node it waits"
-        ),
-    });
-    match refusal {
-        _ if call.attempts > 0 => EntityError::Deadline { timeout: call.content.timeout, cause },
-        Some(reason) => EntityError::Unsupported(reason.to_owned()),
-        None => EntityError::Unavailable(cause),
     }
 }

@@ -58,9 +58,12 @@ impl TellFailures {
         let TellFailures { node, type_index, key, failures } = self;
         let end = node.router.next_sequence.load(Ordering::Relaxed);
         while let Some((sequence, finished)) = self.watch_last_tell(end) {
-            let _wait = cycles::register_wait(node, *type_index, Arc::clone(key), sequence);
-            // The sender is dropped with the call.
-            let _ = finished.await;
+            tokio::select! {
+                biased;
+                // The sender is dropped with the call.
+                _ = finished => {}
+                cycle = cycles::wait_behind(node, node.entity_id(*type_index, Arc::clone(key)), sequence) => return Err(cycle),
+            }
         }
         if node.closed.is_cancelled() {
             return Err(EntityError::Closed);

@@ -25,13 +25,14 @@ const START_MS: u64 = 1_000_000_000;
 
 /// A running node. Dropping it is a crash.
 pub(crate) struct Node {
-    service: EntityService,
+    pub(crate) service: EntityService,
     port: Port,
 }
 
 #[derive(Clone)]
 struct Port {
     node: NodeId,
+    protocol: u32,
     services: Arc<Mutex<BTreeMap<NodeId, EntityService>>>,
     started: Instant,
     skew_seconds: Arc<AtomicI64>,
@@ -46,6 +47,7 @@ impl Node {
     pub(crate) async fn leader() -> Node {
         let port = Port {
             node: LEADER,
+            protocol: PROTOCOL_VERSION,
             services: Arc::default(),
             started: Instant::now(),
             skew_seconds: Arc::default(),
@@ -60,13 +62,19 @@ impl Node {
 
     /// Starts a host with one type, and lets it get its shards.
     pub(crate) async fn add_host<E: Registered>(&self, number: u8) -> Node {
+        self.add_node(number, PROTOCOL_VERSION, ServiceConfig::new(vec![E::definition()])).await
+    }
+
+    /// Starts a node whose connections have this protocol.
+    pub(crate) async fn add_node(&self, number: u8, protocol: u32, config: ServiceConfig) -> Node {
         let port = Port {
             node: NodeId([number; 32]),
+            protocol,
             skew_seconds: Arc::default(),
             reset: Arc::default(),
             ..self.port.clone()
         };
-        let host = Node::start(port, ServiceConfig::new(vec![E::definition()]));
+        let host = Node::start(port, config);
         pass_seconds(1).await;
         host
     }
@@ -111,7 +119,7 @@ impl Port {
         let end = |sink: mpsc::Sender<Bytes>, stream: mpsc::Receiver<Bytes>| Connection {
             sink: Box::pin(sink.sink_map_err(drop)),
             stream: stream.take_until(Arc::clone(&self.reset).notified_owned()).boxed(),
-            protocol: PROTOCOL_VERSION,
+            protocol: self.protocol,
         };
         let ((requests, incoming), (responses, answers)) = (mpsc::channel(16), mpsc::channel(16));
         serve(self.services.lock().get(&node).ok_or("the node is down")?, end(responses, incoming));

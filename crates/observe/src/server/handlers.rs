@@ -23,7 +23,7 @@ use crate::api::{
 };
 use crate::entities::{self, EntitiesView};
 use crate::metrics;
-use crate::source::SourceError;
+use crate::source::{DashboardSource, SourceError};
 
 /// The maximum number of tasks that a graph shows one by one.
 const GRAPH_TASKS_MAX: u32 = 2_000;
@@ -68,13 +68,14 @@ fn probe_response(success: &'static str, problem: Option<String>) -> Response {
 
 pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Response {
     let overview = server.watcher.overview().await;
+    let source = server.watcher.source();
     let mut text = metrics::text(&overview);
+    text += &source.own_entity_metrics();
     if overview.cluster.leader.is_some() {
-        let source = server.watcher.source();
-        let (demand, actors_text, entity_overview) = tokio::join!(
+        let (demand, actors_text, entities_text) = tokio::join!(
             timeout(DEMAND_TIMEOUT, source.demand()),
             timeout(ACTORS_TIMEOUT, actor_series::query_text(source)),
-            timeout(ACTORS_TIMEOUT, source.entities()),
+            timeout(ACTORS_TIMEOUT, query_entity_metrics(source)),
         );
         if let Ok(Ok(demand)) = demand {
             text += &metrics::demand_text(&demand);
@@ -82,11 +83,18 @@ pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Resp
         if let Ok(Ok(actors_text)) = actors_text {
             text += &actors_text;
         }
-        if let Ok(Ok(Some(entity_overview))) = entity_overview {
-            text += &starling_actors::metrics::entity_metrics(&entity_overview, &source.status());
+        if let Ok(Some(entities_text)) = entities_text {
+            text += &entities_text;
         }
     }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+}
+
+/// The leader's metrics of entities. `None` if it has none.
+async fn query_entity_metrics(source: &dyn DashboardSource) -> Option<String> {
+    let overview = source.entities().await.ok()??;
+    let backlog_text = source.entity_backlog_metrics().await;
+    Some(starling_actors::metrics::entity_metrics(&overview, &source.status()) + &backlog_text)
 }
 
 pub(super) async fn overview(State(server): State<Arc<ServerState>>) -> Json<Overview> {

@@ -40,7 +40,8 @@ use crate::protocol::wire::NoReply;
 /// An actor that accepts messages of type `M` from other nodes.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not take `{M}` from other nodes",
-    note = "list the actor on the message: `#[derive(RemoteMessage)] #[remote({Self})]`, or use `starling::accept!`"
+    note = "list the actor on the message: `#[derive(RemoteMessage)] #[remote({Self})]`, or use `starling::accept!`",
+    note = "for an entity, import `starling::entities::Accepts`: `starling::Accepts` and `RemoteMessage` are for actors"
 )]
 pub trait Accepts<M: RemoteMessage>: Actor<Context = Context<Self>> + Handler<M> + Handler<Delivered<M>> {}
 

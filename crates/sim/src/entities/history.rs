@@ -174,11 +174,13 @@ impl History {
         *greatest = count.max(*greatest);
     }
 
-    /// Counts an outcome. Faults may cause timeouts and end handlers, and no other errors.
+    /// Counts an outcome. Faults may cause timeouts, end handlers, and delay a call until its entity refuses it. They
+    /// cause no other errors.
     fn answer<T>(&mut self, name: &'static str, outcome: Result<T, EntityError>) -> Option<T> {
         match &outcome {
             Ok(_) => self.count(name),
             Err(EntityError::Deadline { .. } | EntityError::Unavailable(_)) => self.count("timeout"),
+            Err(EntityError::Full) => self.count("refused"),
             Err(EntityError::Crashed(_) | EntityError::Interrupted(_)) => self.count("interrupted"),
             Err(EntityError::Load(reason)) if self.has_damage && reason.contains("intact copy") => {
                 self.count("damaged")

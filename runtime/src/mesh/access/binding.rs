@@ -1,4 +1,5 @@
-//! Binds tickets to their cluster. Tracks the cluster's lineage, and whether a node of protocol 15 is still a member.
+//! Binds tickets to their cluster. Tracks the cluster's lineage, whether a node of protocol 15 is still a member, and
+//! whether one may still become a member.
 //!
 //! A node with a Raft log has the lineage firsthand. Nodes with the secret send [`ClusterNews`] as the first message of
 //! each control connection, and again when it changes. A node therefore has the news as soon as it has joined.
@@ -7,7 +8,7 @@
 //! the node that the client has joined, and to the client. The news goes no further, so it cannot circulate after the
 //! earlier node has left.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use libp2p::Multiaddr;
@@ -33,6 +34,8 @@ pub(crate) struct ClusterNews {
     is_firsthand: bool,
     /// The number of connections between the sender and a member that cannot verify bound tickets. Clients do not count.
     hops_to_earlier_node: Option<u8>,
+    /// True if the cluster's Raft log has data of protocol 16, so that earlier nodes are refused.
+    pub(crate) needs_protocol_16: bool,
 }
 
 /// What a node knows about its cluster.
@@ -44,6 +47,10 @@ pub(crate) struct ClusterKnowledge {
     own_lineage: Option<Lineage>,
     /// The lineages in the Raft logs of connected peers.
     peer_lineages: HashMap<ConnectionId, Lineage>,
+    /// True if this node's Raft log needs protocol 16.
+    own_log_needs_16: bool,
+    /// The connected peers whose Raft logs need protocol 16.
+    peer_logs_needing_16: HashSet<ConnectionId>,
     has_earlier_peer: bool,
     /// The distances to earlier nodes, as connected peers report them.
     peer_hops: HashMap<ConnectionId, u8>,
@@ -56,6 +63,7 @@ impl ClusterKnowledge {
             self.lineage.get_or_insert(lineage);
             if news.is_firsthand {
                 self.peer_lineages.insert(conn, lineage);
+                self.peer_logs_needing_16.extend(news.needs_protocol_16.then_some(conn));
             }
         }
         if let Some(hops) = news.hops_to_earlier_node {
@@ -66,6 +74,7 @@ impl ClusterKnowledge {
     /// Forgets the news from a connection.
     pub(crate) fn forget(&mut self, conn: ConnectionId) {
         self.peer_lineages.remove(&conn);
+        self.peer_logs_needing_16.remove(&conn);
         self.peer_hops.remove(&conn);
     }
 
@@ -83,7 +92,16 @@ impl ClusterKnowledge {
             lineage: self.lineage,
             is_firsthand: self.own_lineage.is_some(),
             hops_to_earlier_node: self.hops_to_earlier_node().filter(|hops| *hops <= ANNOUNCED_HOPS_MAX),
+            needs_protocol_16: self.needs_protocol_16(),
         }
+    }
+
+    /// Only the logs of this node's own cluster count, so the answer changes when the node joins another.
+    fn needs_protocol_16(&self) -> bool {
+        if self.own_lineage.is_some() {
+            return self.own_log_needs_16;
+        }
+        self.peer_logs_needing_16.iter().any(|conn| self.peer_lineages.get(conn) == self.lineage.as_ref())
     }
 
     fn hops_to_earlier_node(&self) -> Option<u8> {
@@ -106,6 +124,12 @@ impl Mesh {
     /// Sets the lineage that this node's Raft log has, or `None` if it has no log.
     pub fn set_lineage(&self, lineage: Option<[u8; 4]>) {
         self.shared().change_cluster_knowledge(|knowledge| knowledge.own_lineage = lineage.map(Lineage));
+    }
+
+    /// Sets whether this node's Raft log needs protocol 16. If so, this node and its peers without a log refuse earlier
+    /// nodes, but not earlier clients. It has an effect only together with a [lineage](Mesh::set_lineage).
+    pub fn set_needs_protocol_16(&self, needs_protocol_16: bool) {
+        self.shared().change_cluster_knowledge(|knowledge| knowledge.own_log_needs_16 = needs_protocol_16);
     }
 
     /// Issues a ticket that is [bound](Ticket::is_bound) to this cluster. The ticket is unbound while a member could not
@@ -148,7 +172,7 @@ mod tests {
     }
 
     fn news(lineage: u8, is_firsthand: bool) -> ClusterNews {
-        ClusterNews { lineage: Some(Lineage([lineage; 4])), is_firsthand, hops_to_earlier_node: None }
+        ClusterNews { lineage: Some(Lineage([lineage; 4])), is_firsthand, ..ClusterNews::default() }
     }
 
     #[test]
@@ -170,6 +194,20 @@ mod tests {
         let mut voter = ClusterKnowledge { own_lineage: Some(Lineage([5; 4])), ..ClusterKnowledge::default() };
         voter.receive(conn(0), news(3, true));
         assert_eq!(voter.settle(), news(5, true));
+    }
+
+    #[test]
+    fn a_worker_needs_protocol_16_while_a_voter_of_its_own_cluster_says_so() {
+        let needing = |lineage, is_firsthand| ClusterNews { needs_protocol_16: true, ..news(lineage, is_firsthand) };
+        let mut worker = ClusterKnowledge::default();
+        for (number, received) in [news(5, true), needing(5, false), needing(3, true)].into_iter().enumerate() {
+            worker.receive(conn(number), received);
+            assert_eq!(worker.settle(), news(5, false));
+        }
+        worker.receive(conn(0), needing(5, true));
+        assert_eq!(worker.settle(), needing(5, false));
+        worker.receive(conn(0), news(5, true));
+        assert_eq!(worker.settle(), news(5, false));
     }
 
     #[test]

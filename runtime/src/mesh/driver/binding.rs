@@ -20,12 +20,22 @@ pub(super) struct EarlierPeers {
     has_node: bool,
 }
 
+impl EarlierPeers {
+    pub(super) fn contains(&self, conn: ConnectionId) -> bool {
+        self.conns.contains_key(&conn)
+    }
+}
+
 impl MeshDriver {
     /// Sends the news about the cluster ahead of any gossip, so that the peer has it when its join completes.
     pub(super) fn begin_cluster_news(&mut self, conn: &Conn, node: NodeId, sender: &LinkSender) {
         if conn.admitted().protocol < BINDING_PROTOCOL {
             self.earlier_peers.conns.insert(conn.id, node);
-        } else if self.shared.keyring().credentials().access() == Access::Full {
+            return;
+        }
+        // An upgraded node may have kept its identity.
+        self.shared.outdated_nodes.lock().remove(&node);
+        if self.shared.keyring().credentials().access() == Access::Full {
             let news = *self.shared.cluster_news.borrow();
             // The connection's guard sends it again.
             sender.try_send(PeerMsg::Cluster(news).encode()).ok();
@@ -53,6 +63,10 @@ impl MeshDriver {
         let has_node = self.earlier_peers.conns.values().any(is_node);
         if std::mem::replace(&mut self.earlier_peers.has_node, has_node) != has_node {
             self.shared.change_cluster_knowledge(|knowledge| knowledge.set_has_earlier_peer(has_node));
+        }
+        if has_node && self.shared.needs_protocol_16() {
+            let peers = self.earlier_peers.conns.values().copied().collect();
+            self.refuse_outdated_members(peers);
         }
     }
 }

@@ -30,7 +30,13 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
                 error => MeshError::Broken { node, source: std::io::Error::other(error) },
             })?
             .uncounted();
-        let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node, process: shared.process() };
+        let peers = HandshakePeers {
+            keyring: &keyring,
+            me: shared.node,
+            peer: node,
+            process: shared.process(),
+            needs_latest: shared.is_outdated_node(node),
+        };
         let outcome = dial(&mut stream, &peers, plane, |peer| admit_unless_contested(&shared, &conn, node, peer)).await;
         outcome.map(|()| stream).map_err(|error| match error {
             // Callers retry after this error, and give up after a refusal.
@@ -69,7 +75,13 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
     };
     conn.closed.run_until_cancelled(shared.accounts.existing(node).spend(Budget::Connections, 1)).await;
     let keyring = shared.keyring();
-    let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node, process: shared.process() };
+    let peers = HandshakePeers {
+        keyring: &keyring,
+        me: shared.node,
+        peer: node,
+        process: shared.process(),
+        needs_latest: shared.is_outdated_node(node),
+    };
     let error = match listen(&mut stream, &peers, |peer| admit_unless_contested(&shared, &conn, node, peer)).await {
         Ok(plane) => {
             let authority = keyring.authority();

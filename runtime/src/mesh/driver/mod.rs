@@ -12,6 +12,7 @@ mod duplicates;
 mod handshake;
 mod idle;
 mod members;
+mod outdated;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -427,8 +428,13 @@ impl MeshDriver {
         match msg {
             _ if self.leaving => {}
             PeerMsg::Gossip(message) => {
-                let message = self.filter_authorized(message, sender, access);
-                self.on_gossip(conn, sender, &message);
+                if self.earlier_peers.contains(conn) {
+                    self.check_earlier_hello(sender, &message);
+                }
+                if !self.shared.is_outdated_node(sender) {
+                    let message = self.filter_authorized(message, sender, access);
+                    self.on_gossip(conn, sender, &message);
+                }
             }
             PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::TicketInvalid(_) => {
                 self.on_access_update(conn, sender, access, msg)

@@ -1,18 +1,23 @@
 //! `node entities`, which inspects and repairs the entities of a cluster.
 
 mod cbor_json;
+mod scan;
 
-use std::time::SystemTime;
+use std::io::ErrorKind;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 use starling_actors::admin_of;
 use starling_core::ids::NodeId;
-use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, RetriedLetters, StoredEntity};
+use starling_entities::{
+    Backlog, DeadLetter, Encoded, EntityAdmin, EntityOverview, FeedInfo, RetriedLetters, StoredEntity,
+};
 use starling_runtime::command::command_name;
 
 use self::cbor_json::json_of;
+use self::scan::{ScanArguments, scan};
 use super::backup;
 use crate::cluster::connect::connect;
 use crate::cluster::connection::ConnectionOptions;
@@ -37,6 +42,8 @@ enum EntitiesCommand {
     Keys(Connected<TypeArgument>),
     /// Print the stored state of an entity as JSON, even if it does not load.
     Show(Connected<EntityArguments>),
+    /// Print the stored states of a type in the order of their keys, as a JSON object per line.
+    Scan(Connected<ScanArguments>),
     /// Delete the state and the reminders of an entity, even if it does not load.
     Delete(Connected<EntityArguments>),
     /// List the messages and reminders that are set aside, as a JSON object per line.
@@ -45,6 +52,10 @@ enum EntitiesCommand {
     Retry(Connected<RetryArguments>),
     /// Delete a dead letter.
     Discard(Connected<LetterArgument>),
+    /// List the change feeds with their lags, as a JSON object per line.
+    Feeds(Connected<NoArguments>),
+    /// Delete a change feed with its undelivered changes.
+    RemoveFeed(Connected<FeedArguments>),
     /// Host a new version of a type although some nodes have an earlier one. This cannot be undone.
     AcceptVersion(Connected<VersionArguments>),
     /// The same as `node backup`.
@@ -81,6 +92,14 @@ struct EntityArguments {
     of: TypeArgument,
     /// The key of the entity.
     key: String,
+}
+
+#[derive(Debug, Args)]
+struct FeedArguments {
+    #[command(flatten)]
+    of: TypeArgument,
+    /// The name of the feed.
+    name: String,
 }
 
 #[derive(Debug, Args)]
@@ -130,6 +149,7 @@ pub(crate) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
                 None => entity.report_missing(&admin).await,
             })
         }
+        EntitiesCommand::Scan(command) => command.run(options, scan),
         EntitiesCommand::Delete(command) => {
             command.run(options, async |admin, entity| match admin.delete(&entity.of.type_name, &entity.key).await? {
                 true => Ok(()),
@@ -147,6 +167,13 @@ pub(crate) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
         EntitiesCommand::Discard(command) => {
             command.run(options, async |admin, letter| check_letter(&letter.id, admin.discard(&letter.id).await?))
         }
+        EntitiesCommand::Feeds(command) => command.run(options, async |admin, _| {
+            for feed in admin.feeds().await? {
+                print(format_args!("{}", json!({ "type": feed.type_name, "name": feed.name, "lag": feed.pending })))?;
+            }
+            Ok(())
+        }),
+        EntitiesCommand::RemoveFeed(command) => command.run(options, remove_feed),
         EntitiesCommand::AcceptVersion(command) => command.run(options, async |admin, version| {
             Ok(admin.accept_version(&version.of.type_name, version.number).await?)
         }),
@@ -168,8 +195,16 @@ impl<T: Args> Connected<T> {
             let cluster = connect(&merge_options(&outer.connection, &self.connection)).await?;
             let outcome = command(admin_of(&cluster), &self.arguments).await;
             cluster.shutdown().await;
-            outcome
+            ignore_closed_pipe(outcome)
         })
+    }
+}
+
+/// A reader such as `head` closes the pipe once it has enough lines, which is not a failure.
+fn ignore_closed_pipe(outcome: Result<(), CliError>) -> Result<(), CliError> {
+    match outcome {
+        Err(CliError::Print(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        outcome => outcome,
     }
 }
 
@@ -219,18 +254,32 @@ async fn retry(admin: EntityAdmin, arguments: &RetryArguments) -> Result<(), Cli
     }
     let RetriedLetters { retried, skipped, .. } = admin.retry_all(arguments.type_name.as_deref()).await?;
     print(format_args!(
-        "retried: {retried}; skipped, since they have crashed a process or are applied in part: {skipped}"
+        "retried: {retried}; skipped, since they have crashed a process, are applied in part, or were reported as \
+         failed: {skipped}"
     ))
+}
+
+async fn remove_feed(admin: EntityAdmin, feed: &FeedArguments) -> Result<(), CliError> {
+    let type_name = &feed.of.type_name;
+    if admin.remove_feed(type_name, &feed.name).await? {
+        return Ok(());
+    }
+    check_type(&admin, type_name).await?;
+    Err(CliError::NoSuchEntity(format!("{} has no feed {:?}", sanitize(type_name), feed.name), "feeds"))
 }
 
 fn overview(connection: &ConnectionOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(connection).await?;
-        let overview = admin_of(&cluster).overview().await;
+        let admin = admin_of(&cluster);
+        let overview = admin.overview().await;
+        // A leader of 0.5.0 does not report a backlog.
+        let backlog = if overview.is_ok() { admin.backlog().await.ok() } else { None };
         let name = |node| cluster.mesh().member(node).map_or_else(|| node.to_string(), |member| member.info.name);
         let text = overview.map(|overview| format_overview(&overview, name));
         cluster.shutdown().await;
-        print_text(&text?)
+        print_text(&text?)?;
+        backlog.map_or(Ok(()), |backlog| print_text(&format_backlog(&backlog)))
     })
 }
 
@@ -286,6 +335,19 @@ fn format_overview(overview: &EntityOverview, name_of: impl Fn(NodeId) -> String
     )
 }
 
+fn format_backlog(backlog: &Backlog) -> String {
+    let age = humantime::format_duration(Duration::from_secs(backlog.oldest_post.as_secs()));
+    let keys_size = bytesize::ByteSize(backlog.idempotency_key_bytes);
+    let mut text = format!("age of the oldest post: {age}; idempotency keys: {keys_size}\n");
+    if !backlog.feeds.is_empty() {
+        let row = |feed: &FeedInfo| [feed.type_name.clone(), feed.name.clone(), feed.pending.to_string()];
+        let rows: Vec<[String; 3]> = backlog.feeds.iter().map(row).collect();
+        text.push('\n');
+        text += &table([("TYPE", Align::Left), ("FEED", Align::Left), ("LAG", Align::Right)], &rows);
+    }
+    text
+}
+
 fn stored_json(stored: StoredEntity) -> Value {
     let reminders: Vec<Value> =
         stored.reminders.iter().map(|(name, due)| json!({ "name": name, "due": time_text(*due) })).collect();
@@ -315,7 +377,7 @@ fn to_json(encoded: &Encoded) -> Value {
 
 fn time_text(time: SystemTime) -> String {
     // It has no form for later years.
-    let latest = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(253_402_300_799);
+    let latest = SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799);
     humantime::format_rfc3339_seconds(time.min(latest)).to_string()
 }
 
