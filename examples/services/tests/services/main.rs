@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
 mod deploy;
+mod order_service;
 mod service;
 mod web_shop;
 
