@@ -84,7 +84,7 @@ def test_a_damaged_checkout_is_repaired_and_no_other_repository_is_touched(commi
 
 def test_only_the_intermediate_files_of_cargo_stay(folder):
     assert update(folder).returncode == 0
-    create(folder / "target", "debug/deps/node-1", "debug/node", "debug/examples/shop", "api/x.json", "logs/a.log")
+    create(folder / "target", "debug/build/node/1/out/node", "debug/node", "debug/examples/shop", "api/x.json", "logs/a.log")
     assert update(folder).returncode == 0
     assert [path.name for path in folder.glob("target/*/**/*") if path.is_file() and "logs" not in path.parts] == [
         "node-1"
@@ -95,7 +95,7 @@ def test_only_the_intermediate_files_of_cargo_stay(folder):
 @pytest.mark.parametrize(("options", "variables"), [(["--cold"], {}), ([], {"STARLING_CACHE_GB": "0.000001"})])
 def test_a_release_or_the_bound_starts_from_nothing(folder, options, variables):
     assert update(folder).returncode == 0
-    create(folder / "target", "debug/deps/node-1", "logs/a.log")
+    create(folder / "target", "debug/build/node/1/out/node", "logs/a.log")
     assert update(folder, *options, **variables).returncode == 0
     assert os.listdir(folder / "target") == ["logs"]
     assert Path("target/logs/a.log").exists()
@@ -103,10 +103,10 @@ def test_a_release_or_the_bound_starts_from_nothing(folder, options, variables):
 
 def test_the_bound_counts_only_what_would_stay(folder):
     assert update(folder).returncode == 0
-    create(folder / "target", "debug/deps/node-1")
+    create(folder / "target", "debug/build/node/1/out/node")
     (folder / "target/image").write_bytes(os.urandom(3_000_000))
     assert update(folder, STARLING_CACHE_GB="0.001").returncode == 0
-    assert (folder / "target/debug/deps/node-1").exists()
+    assert (folder / "target/debug/build/node/1/out/node").exists()
 
 
 def test_a_folder_with_other_files_is_refused(folder):

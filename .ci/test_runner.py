@@ -132,7 +132,7 @@ def test_the_summary_names_the_failed_tests(capsys: pytest.CaptureFixture[str]) 
 @pytest.mark.parametrize(
     ("tools", "problems"),
     [
-        ({}, ["Rust 1.95 or later is missing", "a C compiler is missing", "Python 3.10 or later is missing"]),
+        ({}, ["Rust 1.100 or later is missing", "a C compiler is missing", "Python 3.10 or later is missing"]),
         ({"cargo": "", "rustc": "rustc 1.85.1 (x)", "python3": "3.9.2"}, ["Rust 1.85.1 is older", "python3 is 3.9.2"]),
     ],
 )

@@ -3,7 +3,7 @@
 # Workers run only the tasks of clients with the same minor version of Python.
 ARG PYTHON_VERSION=3.13
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # Snappy, which Zarr's Blosc codec includes, is C++.
 RUN apt-get update && apt-get install -y --no-install-recommends g++ gcc libc6-dev make && rm -rf /var/lib/apt/lists/*
 WORKDIR /source

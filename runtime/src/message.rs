@@ -3,8 +3,11 @@
 //! Postcard emits each varint as a slice of a few bytes, and its own writers call `memcpy` for each. This writer
 //! produces the same bytes without that call.
 
-use postcard::ser_flavors::Flavor;
+use std::convert::Infallible;
+
 use serde::Serialize;
+use starling_codec::postcard;
+use starling_codec::postcard::ser_flavors::Flavor;
 
 /// The initial buffer capacity in bytes.
 const INITIAL_CAPACITY: usize = 16;
@@ -27,9 +30,11 @@ pub(crate) struct AppendFlavor<'a>(pub(crate) &'a mut Vec<u8>);
 
 impl Flavor for AppendFlavor<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline(always)]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         if data.len() <= VARINT_BYTES_MAX {
             data.iter().for_each(|byte| self.0.push(*byte));
         } else {
@@ -39,12 +44,12 @@ impl Flavor for AppendFlavor<'_> {
     }
 
     #[inline(always)]
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
         self.0.push(data);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -57,6 +62,6 @@ mod tests {
     fn the_encoding_matches_postcard() {
         let numbers: Vec<u64> = (0..64).map(|bits| (1 << bits) + bits).collect();
         let message = (numbers, ["", "short", "longer than any number"], Some(true));
-        assert_eq!(to_vec(&message), postcard::to_stdvec(&message));
+        assert_eq!(to_vec(&message), postcard::to_vec(&message));
     }
 }

@@ -180,7 +180,7 @@ struct ActorRun<A: NodeActor> {
 impl<A: NodeActor> ActorRunner<A> {
     /// Called when there is an input or a tick. Runs the actor here, unless another thread runs it already.
     fn wake(&self) {
-        let previous_state = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, |state| {
+        let previous_state = self.state.try_update(Ordering::AcqRel, Ordering::Acquire, |state| {
             Some(if state == IDLE { RUNNING } else { PENDING })
         });
         if previous_state == Ok(IDLE) {

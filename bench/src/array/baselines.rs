@@ -230,11 +230,11 @@ impl BaselineInput {
 #[inline(always)]
 fn sum(elements: &[f64], function: impl Fn(f64) -> f64) -> f64 {
     let mut sums = [0.0; LANES];
-    let mut tiles = elements.chunks_exact(LANES);
-    for tile in &mut tiles {
+    let (tiles, rest) = elements.as_chunks::<LANES>();
+    for tile in tiles {
         for (sum, element) in sums.iter_mut().zip(tile) {
             *sum += function(*element);
         }
     }
-    sums.iter().sum::<f64>() + tiles.remainder().iter().map(|element| function(*element)).sum::<f64>()
+    sums.iter().sum::<f64>() + rest.iter().map(|element| function(*element)).sum::<f64>()
 }

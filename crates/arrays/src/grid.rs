@@ -1,5 +1,6 @@
 //! The block grid of an array, which Dask calls its `chunks`.
 
+use std::iter::repeat_n;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -126,11 +127,11 @@ impl Cuts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grid {
     /// The block boundaries along each axis.
-    pub axes: SmallVec<[Cuts; 4]>,
+    pub axes: SmallVec<Cuts, 4>,
 }
 
 /// A rectangular region: one span per axis.
-pub type Spans = SmallVec<[Span; 4]>;
+pub type Spans = SmallVec<Span, 4>;
 
 impl Grid {
     /// One block of this shape.
@@ -160,7 +161,7 @@ impl Grid {
 
     /// The position of a block along each axis.
     pub fn position(&self, mut block_index: usize) -> Dims {
-        let mut position = Dims::from_elem(0, self.axes.len());
+        let mut position = Dims::from_iter(repeat_n(0, self.axes.len()));
         for (axis, chunks) in self.axes.iter().enumerate().rev() {
             position[axis] = block_index % chunks.count();
             block_index /= chunks.count();

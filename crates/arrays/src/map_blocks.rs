@@ -5,6 +5,7 @@
 //! tasks.
 
 use std::error::Error;
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use starling_kernels::{Dims, Element};
@@ -59,7 +60,7 @@ impl BlockFunction {
 
 /// An overlap of 0 along every axis.
 fn no_overlap(grid: &Grid) -> Dims {
-    Dims::from_elem(0, grid.axes.len())
+    Dims::from_iter(repeat_n(0, grid.axes.len()))
 }
 
 /// Closures on blocks.

@@ -1,6 +1,7 @@
 //! Cumulative sums, products, minima and maxima along an axis, as a parallel prefix scan: each block is first reduced
 //! to its total, then scanned starting from the combined totals of the preceding blocks.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -155,7 +156,7 @@ impl PrefixScan {
 /// The inclusive prefix totals. Groups of totals are combined first, which avoids one long dependency chain.
 fn prefix_totals<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future<T>) -> Vec<Future<T>> {
     let groups = if totals.len() > FAN_IN {
-        let groups: Vec<_> = totals.chunks_exact(FAN_IN).map(|group| sum(group.to_vec())).collect();
+        let groups: Vec<_> = totals.as_chunks::<FAN_IN>().0.iter().map(|group| sum(group.to_vec())).collect();
         prefix_totals(&groups, sum)
     } else {
         Vec::new()
@@ -180,7 +181,8 @@ fn total(blocks: &[Arc<AnyBlock>], axis: usize, reduction: &Reduction) -> Result
     let combined = concatenate_chunks(&chunks, axis)?;
     let program = Program { inputs: vec![combined.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
     let axes: Vec<bool> = (0..combined.shape().len()).map(|other_axis| other_axis == axis).collect();
-    let region = Region { starts: Dims::from_elem(0, combined.shape().len()), shape: combined.shape().into() };
+    let region =
+        Region { starts: Dims::from_iter(repeat_n(0, combined.shape().len())), shape: combined.shape().into() };
     let operands = [Operand::Chunk(combined.clone())];
     let totals = Kernel::new(&program)?.reduce(combined.shape(), &operands, &[*reduction], &axes, &region)?;
     let total = totals.first().ok_or(KernelError::Program("a reduction has no result"))?;

@@ -24,7 +24,7 @@ pub(crate) struct View {
     /// The shape of the view.
     pub(crate) shape: Dims,
     /// One entry per axis of the base array.
-    pub(crate) axes: SmallVec<[ViewAxis; 4]>,
+    pub(crate) axes: SmallVec<ViewAxis, 4>,
 }
 
 /// A strided range of indices along one axis: `start`, `start + step` and so on.
@@ -137,7 +137,7 @@ impl View {
     pub(crate) fn apply(&self, base: &Chunk, spans: &Spans) -> Result<Chunk, KernelError> {
         // Drop the axes that no view axis drives, and permute the others into the view's order.
         let mut chunk = base.clone();
-        let mut view_axes: SmallVec<[Option<u8>; 4]> =
+        let mut view_axes: SmallVec<Option<u8>, 4> =
             self.axes.iter().map(|axis| axis.axis.filter(|_| axis.step != 0)).collect();
         for axis in (0..view_axes.len()).rev() {
             if view_axes[axis].is_none() {

@@ -232,7 +232,7 @@ impl TaskGraph {
     }
 }
 
-type Edges = SmallVec<[u32; 3]>;
+type Edges = SmallVec<u32, 3>;
 
 /// The maximum number of keys in a cycle error.
 const CYCLE_KEYS_MAX: usize = 100;

@@ -24,7 +24,7 @@ pub struct TaskSpec {
     pub payload: Bytes,
     /// The tasks whose outputs are arguments. They belong to the same job and have smaller indices, so that a cycle
     /// cannot be expressed. Duplicates are allowed.
-    pub inputs: SmallVec<[u32; 3]>,
+    pub inputs: SmallVec<u32, 3>,
     /// The task's priority, retries, limits and requirements.
     pub options: TaskOptions,
 }

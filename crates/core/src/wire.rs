@@ -429,20 +429,20 @@ pub enum ResultAt {
     /// The encoded output itself.
     Inline(Bytes),
     /// The workers whose stores hold a value that a client has put there.
-    Workers(SmallVec<[WorkerId; 2]>),
+    Workers(SmallVec<WorkerId, 2>),
     /// The workers whose stores hold a computed output.
     Try {
         /// The attempt that computed the output. The output of another attempt must not be used in its place.
         attempt: Attempt,
         /// The workers that hold the output.
-        holders: SmallVec<[WorkerId; 2]>,
+        holders: SmallVec<WorkerId, 2>,
     },
 }
 
 impl ResultAt {
     /// The attempt that computed the output and the workers that hold it; `None` if the output came inline. Scattered
     /// values have attempt 0.
-    pub fn stored(&self) -> Option<(Attempt, &SmallVec<[WorkerId; 2]>)> {
+    pub fn stored(&self) -> Option<(Attempt, &SmallVec<WorkerId, 2>)> {
         match self {
             ResultAt::Inline(_) => None,
             ResultAt::Workers(holders) => Some((Attempt(0), holders)),
@@ -547,7 +547,7 @@ pub struct ListedOutput {
     /// The task whose output it is.
     pub task: TaskId,
     /// The output's partitions in persisted sets: index in the message's `sets`, and partition within that set.
-    pub places: SmallVec<[(u32, u32); 1]>,
+    pub places: SmallVec<(u32, u32), 1>,
 }
 
 /// A task that the scheduler has given to a worker.
@@ -589,7 +589,7 @@ pub struct InputAt {
     /// The attempt that computed the output; 0 for a scattered value.
     pub attempt: Attempt,
     /// The workers that hold the output.
-    pub holders: SmallVec<[WorkerId; 2]>,
+    pub holders: SmallVec<WorkerId, 2>,
 }
 
 /// The order in which a job's tasks run, lowest first: by user priority, then by submission, then by position in the
@@ -661,7 +661,7 @@ pub enum FromWorker {
         /// The attempt.
         attempt: Attempt,
         /// The missing inputs, each with the workers that were tried.
-        missing: Vec<(TaskId, SmallVec<[WorkerId; 2]>)>,
+        missing: Vec<(TaskId, SmallVec<WorkerId, 2>)>,
     },
     /// This worker holds a copy of an output that it fetched.
     Replica {

@@ -8,6 +8,7 @@ use starling_codec::DefaultFields;
 pub(crate) use starling_codec::cbor::{decode, encode};
 
 use crate::envelope::EncodedMessage;
+use crate::registry::EntityType;
 
 /// How the encoding of an `Err` begins: a map with one entry, and its key.
 const ERR_PREFIX: &[u8; 5] = b"\xa1\x63Err";
@@ -21,10 +22,14 @@ pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T, known_g
         .map_err(|reason| format!("a value of type {} cannot be encoded: {reason}", std::any::type_name::<T>()))
 }
 
-/// Encodes a message, and finds the fields that have their defaults.
-pub fn encode_message<T: Serialize + DeserializeOwned>(message: &T) -> Result<EncodedMessage, String> {
+/// Encodes a message, and finds the fields that have their defaults. Only a durable receiver looks at them.
+pub fn encode_message<T: Serialize + DeserializeOwned>(
+    receiver: &EntityType,
+    message: &T,
+) -> Result<EncodedMessage, String> {
     let cbor = encode_checked(message, &[])?;
-    Ok(EncodedMessage { defaults: DefaultFields::of::<T>(&cbor), cbor })
+    let defaults = if receiver.is_durable() { DefaultFields::of::<T>(&cbor) } else { DefaultFields::default() };
+    Ok(EncodedMessage { cbor, defaults })
 }
 
 /// Encodes an answer or a publication, and checks its size.

@@ -152,7 +152,7 @@ macro_rules! entity {
                     // The lifetime defers the bound, which a message that this program never sends may lack.
                     for<'deferred> $message: $crate::embed::Serialize,
                 {
-                    $crate::embed::encode_message(message)
+                    $crate::embed::encode_message(&DEFINITION, message)
                 }
             })+
 

@@ -175,7 +175,7 @@ impl<E: Durable + Registered> Idempotent<E> {
         }
         check_length("the idempotency key", &self.key, KEY_BYTES_MAX)?;
         let id = idempotency::key_id(E::NAME, self.entity.key(), &self.key);
-        let delivery = Delivery::Keyed(MessageDigest::of(name, &message.cbor, &message.defaults));
+        let delivery = Delivery::Keyed(Box::new(MessageDigest::of(name, &message.cbor, &message.defaults)));
         self.entity.prepare([name, idempotency::NAME_SUFFIX].concat().into(), message, Some(id), delivery)
     }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::{DefaultFields, MessageDigest, cbor};
+use starling_codec::{DefaultFields, MessageDigest, cbor, postcard};
 
 use crate::ids::{EntityId, MessageId};
 
@@ -34,7 +34,7 @@ pub(crate) enum Delivery {
         timeout_ms: u32,
     },
     /// As `Send`, with an idempotency key. [`Envelope::id`] derives from the key.
-    Keyed(MessageDigest),
+    Keyed(Box<MessageDigest>),
     Post(Box<PostOptions>),
 }
 
@@ -71,11 +71,12 @@ impl EncodedMessage {
 impl Envelope {
     /// The payload of a message with this envelope.
     pub(crate) fn seal(&self, message: &[u8]) -> Bytes {
-        /// Suffices for most envelopes.
-        const RESERVED_BYTES: usize = 16;
-        let mut payload = Vec::with_capacity(message.len() + RESERVED_BYTES);
+        const ENCODABLE: &str = "an envelope has only known lengths";
+        // With spare capacity, the conversion to `Bytes` would allocate again.
+        let mut payload = Vec::with_capacity(message.len() + postcard::serialized_size(self).expect(ENCODABLE));
         payload.extend_from_slice(message);
-        postcard::to_extend(self, payload).expect("an envelope has only known lengths").into()
+        postcard::append(self, &mut payload).expect(ENCODABLE);
+        payload.into()
     }
 
     /// Splits a payload into the message and its envelope.
@@ -86,7 +87,7 @@ impl Envelope {
 
     /// The id of the idempotency key, and the digest of the message.
     pub(crate) fn idempotency_key(&self) -> Option<(MessageId, MessageDigest)> {
-        if let Delivery::Keyed(digest) = self.delivery { Some((self.id?, digest)) } else { None }
+        if let Delivery::Keyed(digest) = &self.delivery { Some((self.id?, **digest)) } else { None }
     }
 
     pub(crate) fn post_options(&self) -> Option<&PostOptions> {

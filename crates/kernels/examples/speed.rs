@@ -59,7 +59,7 @@ fn best_time<R>(mut run: impl FnMut() -> R) -> f64 {
 #[inline(always)]
 fn sum(numbers: &[f64], function: impl Fn(f64) -> f64) -> f64 {
     let mut sums = [0.0; 32];
-    for numbers in numbers.chunks_exact(32) {
+    for numbers in numbers.as_chunks::<32>().0 {
         for (sum, number) in sums.iter_mut().zip(numbers) {
             *sum += function(*number);
         }

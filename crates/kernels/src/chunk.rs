@@ -1,6 +1,7 @@
 //! `Chunk`: a strided n-dimensional view of a shared buffer, like NumPy's `ndarray`.
 
 use std::fmt;
+use std::iter::repeat_n;
 
 use bytemuck::Pod;
 use bytes::Bytes;
@@ -10,10 +11,10 @@ use crate::copy::contiguous;
 use crate::{DType, Element, KernelError, Scalar, with_element};
 
 /// A length, start or index for each axis.
-pub type Dims = SmallVec<[usize; 4]>;
+pub type Dims = SmallVec<usize, 4>;
 
 /// The stride of each axis, in elements.
-pub type Strides = SmallVec<[isize; 4]>;
+pub type Strides = SmallVec<isize, 4>;
 
 /// An n-dimensional array of one dtype. Cloning, slicing, transposing and broadcasting share the buffer. The element at
 /// `index` is at `offset + sum(index * strides)`; a broadcast axis has stride 0.
@@ -39,7 +40,7 @@ impl<T: Pod> AsRef<[u8]> for VecOwner<T> {
 
 /// The strides of a C-contiguous array of this shape.
 pub fn dense_strides(shape: &[usize]) -> Strides {
-    let mut strides = Strides::from_elem(1, shape.len());
+    let mut strides = Strides::from_iter(repeat_n(1, shape.len()));
     for axis in (1..shape.len()).rev() {
         strides[axis - 1] = strides[axis] * shape[axis].max(1) as isize;
     }
@@ -90,7 +91,7 @@ impl Chunk {
     /// A chunk filled with `value`, stored as one broadcast element.
     pub fn full(shape: &[usize], value: Scalar) -> Chunk {
         let data = with_element!(value.dtype(), T => Bytes::from_owner(VecOwner(vec![value.get::<T>().to_stored()])));
-        let strides = Strides::from_elem(0, shape.len());
+        let strides = Strides::from_iter(repeat_n(0, shape.len()));
         Chunk { dtype: value.dtype(), shape: shape.into(), strides, offset: 0, data }
     }
 
@@ -263,7 +264,7 @@ impl Chunk {
     pub fn broadcast(&self, shape: &[usize]) -> Result<Chunk, KernelError> {
         let mismatch = || KernelError::Broadcast { from: self.shape.clone(), to: shape.into() };
         let added = shape.len().checked_sub(self.shape.len()).ok_or_else(mismatch)?;
-        let mut strides = Strides::from_elem(0, shape.len());
+        let mut strides = Strides::from_iter(repeat_n(0, shape.len()));
         for (axis, len) in self.shape.iter().enumerate() {
             if *len == shape[added + axis] {
                 strides[added + axis] = self.strides[axis];

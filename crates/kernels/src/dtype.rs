@@ -381,7 +381,7 @@ impl Scalar {
     pub fn get<T: Element>(self) -> T {
         with_element!(self.dtype, U => {
             let stored = bytemuck::pod_read_unaligned::<<U as Element>::Stored>(&self.bytes[..size_of::<U>()]);
-            <U as Element>::of_stored(stored).cast::<T>()
+            Element::cast::<T>(<U as Element>::of_stored(stored))
         })
     }
 

@@ -15,7 +15,7 @@ struct ActorAttributeOptions {
 pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<TokenStream> {
     let ActorAttributeOptions { krate, snapshot, threads } = parse_options(attributes)?;
     let item: ItemImpl = syn::parse2(item)?;
-    let trait_name = item.trait_.as_ref().and_then(|(_, path, _)| path.segments.last());
+    let trait_name = item.trait_.as_ref().and_then(|(path, _)| path.segments.last());
     if trait_name.is_none_or(|segment| segment.ident != "RemoteActor") {
         return Err(Error::new_spanned(&item.self_ty, "put this attribute on an `impl RemoteActor for ..`"));
     }

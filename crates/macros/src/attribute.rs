@@ -74,7 +74,7 @@ fn check(function: &ItemFn) -> Result<()> {
             "a task cannot use `Self`, since it must be outside of any `impl`: move it out and write the type's name",
         ));
     }
-    if let Some(unsafety) = &signature.unsafety {
+    if let syn::Safety::Unsafe(unsafety) = &signature.safety {
         return Err(Error::new(
             unsafety.span(),
             "a task cannot be unsafe, since workers call it without checking its conditions",

@@ -283,7 +283,7 @@ fn run_in_slot(
             host.return_slot(slot);
             return Err(HostError::Cancelled);
         }
-        let sharing_host = Some(host).filter(|_| requirement != ProcessRequirement::Isolated);
+        let sharing_host = (requirement != ProcessRequirement::Isolated).then_some(host);
         let waited = began_at.elapsed();
         let started = set_up.and_then(|()| slot.start(call, inputs, sharing_host));
         drop(admission);

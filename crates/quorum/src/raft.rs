@@ -50,6 +50,7 @@ type WriteResult = Result<openraft::raft::ClientWriteResponse<Types>, RaftError<
 /// The calls of [`openraft::Raft`], each with [`demote_events`].
 pub(crate) struct Raft(openraft::Raft<Types>);
 
+#[expect(clippy::result_large_err, reason = "the errors are openraft's, and callers match on them")]
 impl Raft {
     pub(crate) async fn new(
         node: NodeId,

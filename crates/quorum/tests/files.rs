@@ -207,7 +207,7 @@ struct LimitedDisk(MemoryDisk, Arc<AtomicUsize>);
 
 impl LimitedDisk {
     fn consume_space(&self) -> io::Result<()> {
-        let left = self.1.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+        let left = self.1.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         left.map(drop).map_err(|_| io::ErrorKind::StorageFull.into())
     }
 }

@@ -26,9 +26,9 @@ fn pages() -> Vec<(PathBuf, Vec<CodeBlock>)> {
 fn blocks(page: &Path) -> Vec<CodeBlock> {
     let text = fs::read_to_string(page).unwrap();
     let pieces: Vec<&str> = text.split("```").collect();
-    let blocks = pieces.chunks_exact(2).map(|pair| {
-        let (language, text) = pair[1].split_once('\n').unwrap_or((pair[1], ""));
-        CodeBlock { language: language.to_owned(), text: text.to_owned(), preceding_text: pair[0].trim().to_owned() }
+    let blocks = pieces.as_chunks::<2>().0.iter().map(|[before, block]| {
+        let (language, text) = block.split_once('\n').unwrap_or((block, ""));
+        CodeBlock { language: language.to_owned(), text: text.to_owned(), preceding_text: before.trim().to_owned() }
     });
     blocks.collect()
 }

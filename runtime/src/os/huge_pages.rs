@@ -30,7 +30,7 @@ static IS_ENABLED: LazyLock<bool> = LazyLock::new(|| {
 /// Backs an empty file with as many huge pages as `nbytes` bytes fill completely, if they are available.
 pub(super) fn allocate(file: &File, nbytes: usize) {
     let nbytes = nbytes / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
-    let skip = || TO_SKIP.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_ok();
+    let skip = || TO_SKIP.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_ok();
     if nbytes == 0 || !*IS_ENABLED || skip() {
         return;
     }

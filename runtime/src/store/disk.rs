@@ -24,6 +24,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use crc32fast::Hasher;
 use parking_lot::Mutex;
+use starling_codec::postcard;
 
 use super::part_index::PartIndex;
 use super::split_file::{SplitFile, extent_bytes};
@@ -236,7 +237,7 @@ impl SpillDirectory {
     /// Counts bytes that are about to be written. Fails if there would be too many.
     pub(super) fn reserve(&self, nbytes: u64) -> io::Result<()> {
         let add = |used: u64| used.checked_add(nbytes).filter(|used| *used <= self.limit);
-        let try_add = || self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let try_add = || self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         if try_add().is_ok() {
             return Ok(());
         }
@@ -414,7 +415,7 @@ impl SpillWriter {
             sections.push((buffer.len() as u64, self.take_checksum()));
         }
         let index = if let Value::Encoded(encoded) = value { PartIndex::new(&encoded.head, &sections) } else { None };
-        let sections = postcard::to_stdvec(&sections).map_err(io::Error::other)?;
+        let sections = postcard::to_vec(&sections).map_err(io::Error::other)?;
         self.add(&sections)?;
         self.add(&(sections.len() as u32).to_le_bytes())?;
         let checksum = self.take_checksum();

@@ -637,7 +637,7 @@ impl Store {
     fn reserve_below(&self, nbytes: u64, max: u64) -> bool {
         let max = max.saturating_add(self.duplicate_bytes());
         let add = |used: u64| used.checked_add(nbytes).filter(|used| *used <= max);
-        let is_reserved = self.root().nbytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        let is_reserved = self.root().nbytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if is_reserved {
             self.add_member_bytes(nbytes);
         }

@@ -57,7 +57,7 @@ impl SnapshotDriver {
             let awaited = self.gate.wait_for_demand().await;
             self.actors.request_snapshot(self.actor);
             if stored.wait_for(|stored| *stored >= awaited).await.is_err() {
-                return pending().await;
+                pending::<()>().await;
             }
         }
     }
@@ -67,7 +67,7 @@ impl SnapshotDriver {
             let number = *stored.borrow_and_update();
             self.release_up_to(number).await;
             if stored.changed().await.is_err() {
-                return pending().await;
+                pending::<()>().await;
             }
         }
     }

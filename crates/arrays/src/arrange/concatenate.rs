@@ -1,5 +1,6 @@
 //! Concatenation, stacking, `repeat` and `tile`. Elements are copied only when a task needs blocks of several inputs.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use starling_kernels::Dims;
@@ -79,7 +80,7 @@ pub(super) fn ensure_min_ndim(node: &Arc<Node>, min_ndim: usize) -> Result<Arc<N
     let Some(new_axes) = min_ndim.checked_sub(node.grid.axes.len()).filter(|new_axes| *new_axes > 0) else {
         return Ok(Arc::clone(node));
     };
-    let mut shape = Dims::from_elem(1, new_axes);
+    let mut shape = Dims::from_iter(repeat_n(1, new_axes));
     shape.extend(node.shape());
     broadcast_node(node, &shape).map(Arc::new)
 }

@@ -216,9 +216,9 @@ impl<T: Float> Array<T> {
     #[track_caller]
     pub fn nan_to_num(&self) -> Array<T> {
         let (lowest, largest): (T, T) = if T::DTYPE == DType::Float32 {
-            (f32::MIN.cast(), f32::MAX.cast())
+            (Element::cast(f32::MIN), Element::cast(f32::MAX))
         } else {
-            (f64::MIN.cast(), f64::MAX.cast())
+            (Element::cast(f64::MIN), Element::cast(f64::MAX))
         };
         self.isnan().choose(T::default(), self).clip(lowest, largest)
     }

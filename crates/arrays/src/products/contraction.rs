@@ -4,6 +4,7 @@
 //! partial sum of the preceding pairs. The arrays are not reshaped: each block is viewed as a matrix or a batch of
 //! them.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -140,7 +141,7 @@ fn grid(chunks: &[Cuts]) -> Grid {
 
 /// The grid of an input, from its chunks in contraction order.
 fn input_grid<'a>(chunks: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
-    let mut axes: SmallVec<[Cuts; 4]> = order.iter().map(|_| Cuts::whole(0)).collect();
+    let mut axes: SmallVec<Cuts, 4> = order.iter().map(|_| Cuts::whole(0)).collect();
     for (axis, chunks) in order.iter().zip(chunks) {
         axes[*axis] = chunks.clone();
     }
@@ -204,7 +205,7 @@ impl Contraction {
 
 /// The block at a position that is given in contraction order.
 fn block<'a>(input: &Materialized, order: &[usize], indices: impl Iterator<Item = &'a usize>) -> Future<AnyBlock> {
-    let mut position = Dims::from_elem(0, order.len());
+    let mut position = Dims::from_iter(repeat_n(0, order.len()));
     for (axis, index) in order.iter().zip(indices) {
         position[*axis] = *index;
     }

@@ -5,6 +5,7 @@
 //! tasks yield M + N values instead of M * N.
 
 use std::collections::BTreeMap;
+use std::iter::repeat_n;
 
 use starling_kernels::Dims;
 
@@ -34,7 +35,7 @@ pub(super) fn plan_splits(stage: &mut Stage, min_split_savings: usize) -> Vec<(u
             last.iter_mut().zip(&position).for_each(|(last, index)| *last = (*last).max(*index));
         }
     }
-    stage.sides = Dims::from_elem(1, counts.len());
+    stage.sides = Dims::from_iter(repeat_n(1, counts.len()));
     for (first, last) in needed.values() {
         let sides = first.iter().zip(last).map(|(first, last)| last - first + 1);
         stage.sides.iter_mut().zip(sides).for_each(|(side, extent)| *side = (*side).max(extent));

@@ -5,6 +5,8 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
+use std::iter::repeat_n;
+
 use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, Dims, Scalar};
 
@@ -56,7 +58,7 @@ impl AnyArray {
     /// Computes the edge items of the summarized axes, as one chunk.
     async fn compute_edge_items(&self, is_summarized: &[bool]) -> Result<Chunk, ArrayError> {
         // Each corner is a separate slice, so that no other elements are computed.
-        let mut corners = vec![(self.clone(), Dims::from_elem(0, is_summarized.len()))];
+        let mut corners = vec![(self.clone(), Dims::from_iter(repeat_n(0, is_summarized.len())))];
         for axis in (0..is_summarized.len()).filter(|axis| is_summarized[*axis]) {
             let ends = corners.iter().flat_map(|(corner, offsets)| {
                 let mut tail_offsets = offsets.clone();

@@ -162,7 +162,7 @@ fn places_in(block: &AnyBlock, start: usize, shape: &Dims) -> Result<AnyBlock, K
     let block = block.0.to_contiguous();
     let flat_indices: Vec<usize> = with_element!(block.dtype(), T => {
         let elements = (start..).zip(block.elements::<T>().ok_or(KernelError::Misaligned)?);
-        let nonzero = elements.filter(|(_, stored)| <T as Element>::of_stored(**stored).cast::<bool>());
+        let nonzero = elements.filter(|(_, stored)| Element::cast::<bool>(<T as Element>::of_stored(**stored)));
         nonzero.map(|(flat_index, _)| flat_index).collect()
     });
     let mut indices = vec![0; flat_indices.len() * shape.len()];

@@ -184,7 +184,7 @@ fn count_nans(sorted: &Chunk) -> Result<usize, KernelError> {
     let contiguous = sorted.to_contiguous();
     with_element!(sorted.dtype(), T => {
         let elements = contiguous.elements::<T>().ok_or(KernelError::Misaligned)?;
-        let is_number = |stored: &<T as Element>::Stored| !<T as Element>::of_stored(*stored).cast::<f64>().is_nan();
+        let is_number = |stored: &<T as Element>::Stored| !Element::cast::<f64>(<T as Element>::of_stored(*stored)).is_nan();
         Ok(elements.len() - elements.partition_point(is_number))
     })
 }

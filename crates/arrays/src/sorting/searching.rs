@@ -154,7 +154,7 @@ fn test_membership(sorted: &Chunk, values: &Chunk) -> Result<Chunk, KernelError>
     let values = values.to_contiguous();
     let found = with_element!(values.dtype(), T => {
         let elements = values.elements::<T>().ok_or(KernelError::Misaligned)?.iter();
-        let is_number = elements.map(|stored| !<T as Element>::of_stored(*stored).cast::<Complex64>().is_nan());
+        let is_number = elements.map(|stored| !Element::cast::<Complex64>(<T as Element>::of_stored(*stored)).is_nan());
         let found = is_number.zip(before.iter().zip(&after));
         found.map(|(is_number, (before, after))| u8::from(is_number && before < after)).collect::<Vec<u8>>()
     });

@@ -9,7 +9,7 @@ use super::{Read, Source, SourceKind, StageInput};
 /// The areas to compute of each source, for given areas of the stage's output.
 pub(crate) struct Demand {
     /// For each source, the areas to compute.
-    areas: Vec<SmallVec<[Area; 1]>>,
+    areas: Vec<SmallVec<Area, 1>>,
     /// For each source, its last reader. `None` if the stage's output reads it, or nothing does.
     last_reader: Vec<Option<usize>>,
 }
@@ -18,7 +18,7 @@ impl Demand {
     /// Propagates the areas that `outputs` read back through the sources, which must have passed
     /// [`check`](super::check).
     pub(crate) fn of<'a>(sources: &[Source], outputs: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
-        let mut requested: Vec<SmallVec<[Area; 1]>> = vec![SmallVec::new(); sources.len()];
+        let mut requested: Vec<SmallVec<Area, 1>> = vec![SmallVec::new(); sources.len()];
         let mut demand = Demand { areas: requested.clone(), last_reader: vec![None; sources.len()] };
         for (read, area) in outputs {
             add_demand(sources, &mut requested, read, &area);
@@ -80,7 +80,7 @@ impl Demand {
             let SourceKind::Blocks { input } = source.kind else { continue };
             let Some(StageInput { grid, .. }) = inputs.get(input as usize) else { continue };
             for area in areas {
-                let axes: SmallVec<[Parts; 4]> =
+                let axes: SmallVec<Parts, 4> =
                     area.iter().zip(&grid.axes).map(|(indices, chunks)| indices.parts(chunks)).collect();
                 for_each_combination(&axes, |parts| {
                     let position: Dims = parts.iter().map(|part| part.block).collect();
@@ -93,7 +93,7 @@ impl Demand {
 }
 
 /// Records that a reader needs an area of a source. Returns false if the area is empty, or is generated on the fly.
-fn add_demand(sources: &[Source], requested: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
+fn add_demand(sources: &[Source], requested: &mut [SmallVec<Area, 1>], read: &Read, area: &Area) -> bool {
     let index = read.source as usize;
     let (Some(source), Some(requested)) = (sources.get(index), requested.get_mut(index)) else { return false };
     let base = read.to_base(area);

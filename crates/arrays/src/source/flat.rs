@@ -1,5 +1,7 @@
 //! Converts between rectangular areas and ranges of flat (C-order) indices, which a reshape preserves.
 
+use std::iter::repeat_n;
+
 use smallvec::SmallVec;
 use starling_kernels::Dims;
 
@@ -8,7 +10,7 @@ use crate::grid::Span;
 
 /// The C-order strides of a shape.
 fn strides(shape: &[usize]) -> Dims {
-    let mut strides = Dims::from_elem(1, shape.len());
+    let mut strides = Dims::from_iter(repeat_n(1, shape.len()));
     for axis in (1..shape.len()).rev() {
         strides[axis - 1] = strides[axis].saturating_mul(shape[axis]);
     }
@@ -36,11 +38,11 @@ pub(super) fn flat_range(shape: &[usize], cover: &Area) -> Span {
 }
 
 /// Decomposes a flat range into rectangular areas, in order. There are at most two per axis.
-pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<[Area; 2]> {
+pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<Area, 2> {
     let strides = strides(shape);
     let count = shape.iter().fold(1, |count: usize, len| count.saturating_mul(*len));
     let end = run.start.saturating_add(run.len).min(count);
-    let mut boxes: SmallVec<[Area; 2]> = SmallVec::new();
+    let mut boxes: SmallVec<Area, 2> = SmallVec::new();
     let mut offset = run.start;
     while offset < end {
         let position: Dims = strides.iter().zip(shape).map(|(stride, len)| offset / stride % len).collect();

@@ -191,10 +191,10 @@ impl Source {
     }
 
     /// Merges the requested areas into areas to compute, each of which contains some of them.
-    fn merge_areas(&self, requested: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
+    fn merge_areas(&self, requested: SmallVec<Area, 1>) -> SmallVec<Area, 1> {
         // The union of two flat ranges need not be contiguous.
         let may_merge = !matches!(self.kind, SourceKind::Reshaped { .. });
-        let mut covering: SmallVec<[Area; 1]> = SmallVec::new();
+        let mut covering: SmallVec<Area, 1> = SmallVec::new();
         for area in requested {
             let area = self.widen_area(area);
             // Reading scattered indices of a covering area needs a copy, unless duplicating a few makes them

@@ -1,5 +1,6 @@
 //! The forward pass over a stage's sources: computes the areas that the backward pass requested.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -102,7 +103,7 @@ pub(crate) struct Supply<'a> {
     inputs: &'a [StageInput],
     demand: &'a Demand,
     /// The computed areas of each source, freed after its last reader.
-    chunks: Vec<SmallVec<[Chunk; 1]>>,
+    chunks: Vec<SmallVec<Chunk, 1>>,
 }
 
 impl<'a> Supply<'a> {
@@ -291,8 +292,7 @@ fn assemble_area(
     area: &Area,
     mut piece: impl FnMut(usize, &[&BlockPart]) -> Result<Chunk, SourceError>,
 ) -> Result<Chunk, SourceError> {
-    let axes: SmallVec<[Parts; 4]> =
-        area.iter().zip(&grid.axes).map(|(indices, chunks)| indices.parts(chunks)).collect();
+    let axes: SmallVec<Parts, 4> = area.iter().zip(&grid.axes).map(|(indices, chunks)| indices.parts(chunks)).collect();
     let mut pieces = Vec::new();
     for_each_combination(&axes, |parts| {
         let position: Dims = parts.iter().map(|part| part.block).collect();
@@ -335,7 +335,7 @@ fn read_file_area(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> 
 fn generated_operand(source: &Source, read: &Read, area: &Area) -> Option<Operand> {
     match source.kind {
         SourceKind::Place { axis } => {
-            let mut weights = SmallVec::<[i64; 4]>::from_elem(0, source.shape.len());
+            let mut weights = SmallVec::<i64, 4>::from_iter(repeat_n(0, source.shape.len()));
             *weights.get_mut(usize::from(axis))? = 1;
             let (start, steps) = affine_index(&weights, read, area)?;
             Some(match steps.iter().position(|step| *step != 0) {
@@ -352,15 +352,15 @@ fn generated_operand(source: &Source, read: &Read, area: &Area) -> Option<Operan
 }
 
 /// The C-order strides of a shape.
-fn flat_strides(shape: &[usize]) -> SmallVec<[i64; 4]> {
+fn flat_strides(shape: &[usize]) -> SmallVec<i64, 4> {
     dense_strides(shape).iter().map(|stride| *stride as i64).collect()
 }
 
 /// Expresses `sum(weights * source_index)` as an affine function of the index within the area: its start, and its step
 /// along each axis. `None` if the area is not strided.
-fn affine_index(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i64; 4]>)> {
+fn affine_index(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<i64, 4>)> {
     let mut start = 0_i64;
-    let mut steps = SmallVec::<[i64; 4]>::from_elem(0, area.len());
+    let mut steps = SmallVec::<i64, 4>::from_iter(repeat_n(0, area.len()));
     for (source_axis, weight) in weights.iter().enumerate().filter(|(_, weight)| **weight != 0) {
         let identity = ViewAxis { axis: Some(source_axis as u8), start: 0, step: 1 };
         let axis = read.view.as_ref().map_or(Some(identity), |view| view.axes.get(source_axis).copied())?;
@@ -393,7 +393,7 @@ fn generate_area(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
     let kernel = Kernel::new(&identity)?;
     let read = Read::identity(0);
     // Each combination of runs is a strided area.
-    let axes: SmallVec<[Parts; 4]> = area.iter().map(AxisSelection::by_run).collect();
+    let axes: SmallVec<Parts, 4> = area.iter().map(AxisSelection::by_run).collect();
     let mut pieces = Vec::new();
     for_each_combination(&axes, |parts| {
         let runs: Area = parts.iter().map(|part| part.from.clone()).collect();

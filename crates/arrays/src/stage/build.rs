@@ -140,7 +140,7 @@ enum EmitWork<'a> {
     /// Find the value of the node.
     Resolve(NodeView<'a>),
     /// The arguments of this operation have values.
-    Emit(NodeView<'a>, Op, SmallVec<[NodeView<'a>; 3]>),
+    Emit(NodeView<'a>, Op, SmallVec<NodeView<'a>, 3>),
 }
 
 struct StageBuilder<'a, 'r> {
@@ -255,7 +255,7 @@ impl<'a> StageBuilder<'a, '_> {
                         if Arc::ptr_eq(node_view.node, root) || !self.roles.is_task_local(node_view.node) =>
                     {
                         let shape = node_view.node.shape();
-                        let mut args: SmallVec<[NodeView<'a>; 3]> = SmallVec::new();
+                        let mut args: SmallVec<NodeView<'a>, 3> = SmallVec::new();
                         for input in inputs {
                             let view = self.views.compose_broadcast(node_view.view, &input.shape(), &shape);
                             args.push(self.skip_views(input, view));
@@ -270,7 +270,7 @@ impl<'a> StageBuilder<'a, '_> {
                 },
                 EmitWork::Emit(node_view, op, args) => {
                     let args = args.iter().map(|arg| values.get(&arg.key()).copied().ok_or(MISSING_ARGUMENT));
-                    let args: SmallVec<[Src; 3]> = args.collect::<Result<_, _>>()?;
+                    let args: SmallVec<Src, 3> = args.collect::<Result<_, _>>()?;
                     values.insert(node_view.key(), program.push(op, &args)?);
                 }
             }

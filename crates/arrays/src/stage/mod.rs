@@ -19,10 +19,11 @@ mod views;
 mod tests;
 
 use std::convert::Infallible;
+use std::iter::repeat_n;
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use starling_kernels::{DType, Dims, KernelError, Reduction};
 
 pub(crate) use self::build::{StageDraft, draft};
@@ -111,7 +112,7 @@ impl Groups {
 
 /// NumPy's `unravel_index`: the position of a flat index in a grid of shape `counts`.
 pub(crate) fn unravel_index(counts: &[usize], mut flat_index: usize) -> Dims {
-    let mut position = Dims::from_elem(0, counts.len());
+    let mut position = Dims::from_iter(repeat_n(0, counts.len()));
     for (index, count) in position.iter_mut().zip(counts).rev() {
         *index = flat_index % (*count).max(1);
         flat_index /= (*count).max(1);
@@ -159,8 +160,8 @@ impl Stage {
     }
 
     /// The indices of the blocks that a task computes, in order.
-    pub(crate) fn blocks(&self, task: usize) -> SmallVec<[usize; 1]> {
-        let StageOutput::Reduce(spec) = &self.output else { return smallvec![task] };
+    pub(crate) fn blocks(&self, task: usize) -> SmallVec<usize, 1> {
+        let StageOutput::Reduce(spec) = &self.output else { return SmallVec::from([task]) };
         let runs = spec.tasks_per_block(&self.grid);
         let (result, run) = (task / runs, task % runs);
         let counts = self.grid.counts();
@@ -177,10 +178,10 @@ impl Stage {
     }
 
     /// The references that the output reads for one block, with the area of each.
-    fn reads(&self, block: usize) -> SmallVec<[(&Read, Area); 2]> {
+    fn reads(&self, block: usize) -> SmallVec<(&Read, Area), 2> {
         let area = area_of(&self.grid.spans(block));
         match &self.output {
-            StageOutput::Store { root } => smallvec![(root, area)],
+            StageOutput::Store { root } => SmallVec::from([(root, area)]),
             StageOutput::Reduce(spec) => {
                 let labels = spec.groups.iter().map(|groups| (&groups.labels, groups.area(&area)));
                 spec.fused.operands.iter().map(|operand| (operand, area.clone())).chain(labels).collect()

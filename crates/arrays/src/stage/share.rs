@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use starling_kernels::Op;
 
 use super::views::ViewInterner;
@@ -47,7 +47,7 @@ struct NodeUse {
     view: u32,
 }
 
-type Uses = SmallVec<[NodeUse; 2]>;
+type Uses = SmallVec<NodeUse, 2>;
 
 /// The cost of an operation on an element, in additions.
 pub(crate) fn cost_of(op: Op) -> usize {
@@ -216,7 +216,7 @@ impl SharingPass {
         let shape = node.shape();
         if self.roles.is_materialized(node) {
             let stage = self.result_of(node);
-            uses = smallvec![NodeUse { stage, program: stage, view: self.views.identity(&shape) }];
+            uses = SmallVec::from([NodeUse { stage, program: stage, view: self.views.identity(&shape) }]);
         }
         match &node.kind {
             NodeKind::Map { inputs, .. } => {
@@ -309,8 +309,8 @@ impl SharingPass {
 }
 
 /// The stages in which a node is needed.
-fn stages_of(uses: &Uses) -> SmallVec<[u32; 2]> {
-    let mut stages: SmallVec<[u32; 2]> = uses.iter().map(|node_use| node_use.stage).collect();
+fn stages_of(uses: &Uses) -> SmallVec<u32, 2> {
+    let mut stages: SmallVec<u32, 2> = uses.iter().map(|node_use| node_use.stage).collect();
     stages.sort_unstable();
     stages.dedup();
     stages

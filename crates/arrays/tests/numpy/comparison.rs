@@ -55,7 +55,7 @@ pub(crate) fn difference(found: &Chunk, expected: &Chunk, tolerance: &Tolerance)
         let pairs = elements(&found).into_iter().zip(elements(&expected)).enumerate();
         let mut mismatches = pairs.filter(|(index, (found, expected))| match <T as Element>::DTYPE {
             dtype if dtype.is_inexact() => {
-                !tolerance.allows(dtype, *index, found.cast::<Complex64>(), expected.cast::<Complex64>())
+                !tolerance.allows(dtype, *index, Element::cast::<Complex64>(*found), Element::cast::<Complex64>(*expected))
             }
             _ => found != expected,
         });

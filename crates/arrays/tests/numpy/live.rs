@@ -151,7 +151,7 @@ fn numbers(dtype: DType, shape: &[usize], context: &Context<'_>) -> Chunk {
     };
     let count = shape.iter().product::<usize>();
     let chunk = with_element!(dtype, T => {
-        Chunk::new::<T>(shape, (0..count).map(|_| <T as Element>::to_stored(number().cast::<T>())).collect())
+        Chunk::new::<T>(shape, (0..count).map(|_| <T as Element>::to_stored(Element::cast::<T>(number()))).collect())
     });
     chunk.unwrap()
 }

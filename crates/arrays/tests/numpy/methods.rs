@@ -103,14 +103,14 @@ impl Method {
         let random_blocks = || [context.below(9) + 1];
         match self {
             Method::Full { shape, value, dtype } => with_element!(*dtype, T => {
-                Array::<T>::full(cluster, shape, value.cast::<T>(), context.blocks(shape)).untyped().clone()
+                Array::<T>::full(cluster, shape, Element::cast::<T>(*value), context.blocks(shape)).untyped().clone()
             }),
             Method::Arange { start, stop, step, dtype } => with_real!(*dtype, T => {
-                let [start, stop, step] = [start, stop, step].map(|number| number.cast::<T>());
+                let [start, stop, step] = [start, stop, step].map(|number| Element::cast::<T>(*number));
                 Array::<T>::arange(cluster, start, stop, step, random_blocks()).untyped().clone()
             }),
             Method::Linspace { start, stop, len, dtype } => with_one_of!(*dtype, T in [f32 f64] => {
-                let (start, stop) = (start.cast::<T>(), stop.cast::<T>());
+                let (start, stop) = (Element::cast::<T>(*start), Element::cast::<T>(*stop));
                 Array::<T>::linspace(cluster, start, stop, *len, random_blocks()).untyped().clone()
             }),
             Method::Eye { rows, columns, diagonal, dtype } => with_element!(*dtype, T => {
@@ -161,7 +161,7 @@ impl Method {
         Ok(match self {
             Method::Map { op } => x.apply(*op, &other_refs),
             Method::Clip { low, high } => with_real!(x.dtype(), T => {
-                x.typed::<T>()?.clip(low.cast::<T>(), high.cast::<T>()).untyped().clone()
+                x.typed::<T>()?.clip(Element::cast::<T>(*low), Element::cast::<T>(*high)).untyped().clone()
             }),
             Method::Isclose => with_one_of!(x.dtype(), T in [f32 f64] => {
                 x.typed::<T>()?.isclose(others[0].typed::<T>()?).untyped().clone()
@@ -216,7 +216,7 @@ impl Method {
                 meshgrid(&[&one, &other], indexing)[*part].untyped().clone()
             }),
             Method::FullLike { value } => {
-                with_element!(x.dtype(), T => x.typed::<T>()?.full_like(value.cast::<T>()).untyped().clone())
+                with_element!(x.dtype(), T => x.typed::<T>()?.full_like(Element::cast::<T>(*value)).untyped().clone())
             }
 
             Method::Reduce { fold, skips_nan, axes, keeps_dims } => {

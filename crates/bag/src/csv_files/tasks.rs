@@ -56,7 +56,7 @@ pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), Csv
     let starts_with_header = !matches!(first.get(dialect.mark as usize), Some(b'\n' | b'\r'));
     let has_newlines = first.contains(&b'\n') || !first.contains(&b'\r');
     let is_plain = dialect.is_plain() && column_info.is_plain() && starts_with_header && has_newlines;
-    Ok((dialect, Some(column_info).filter(|_| !is_plain)))
+    Ok((dialect, (!is_plain).then_some(column_info)))
 }
 
 /// Detects the dialect and the columns of a file for which the user has set options.

@@ -1,11 +1,8 @@
 //! Reads XML with one element per line and all fields in attributes, as in Stack Exchange's dumps.
 
-use quick_xml::Reader;
 use quick_xml::events::Event;
+use quick_xml::{Reader, XmlVersion};
 use starling_runtime::task::items::Cell;
-
-/// Whitespace other than a space that may occur within a line.
-const WHITESPACE: &[u8] = b"\t\r";
 
 /// Parses the attributes of the element on `line`, restricted to `projection`. Returns `None` for enclosing tags and
 /// declarations. The error describes the malformed line.
@@ -22,17 +19,13 @@ pub(super) fn row(line: &[u8], element: &str, projection: Option<&[String]>) -> 
     let Event::Empty(start) = event else { return Err(single_element_hint()) };
     let mut fields = Vec::new();
     for attribute in start.attributes() {
-        let mut attribute = attribute.map_err(|error| error.to_string())?;
-        let name =
-            std::str::from_utf8(attribute.key.as_ref()).map_err(|_| "an attribute's name is not UTF-8".to_owned())?;
+        let attribute = attribute.map_err(|error| error.to_string())?;
+        let name = attribute.key.into_inner();
         if projection.is_some_and(|projection| !projection.iter().any(|projection| projection == name)) {
             continue;
         }
-        // By XML's rules for attributes, a tab or newline without an entity counts as a space.
-        if attribute.value.iter().any(|byte| WHITESPACE.contains(byte)) {
-            attribute.value.to_mut().iter_mut().filter(|byte| WHITESPACE.contains(byte)).for_each(|byte| *byte = b' ');
-        }
-        let value = attribute.unescape_value().map_err(|error| format!("attribute {name}: {error}"))?;
+        let value = attribute.normalized_value(XmlVersion::Implicit1_0);
+        let value = value.map_err(|error| format!("attribute {name}: {error}"))?;
         fields.push((name.to_owned(), Cell::Loose(value.into_owned())));
     }
     match reader.read_event().map_err(|error| format!("{error}"))? {

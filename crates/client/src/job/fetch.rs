@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use starling_codec::postcard;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{TaskId, WorkerId};
 use starling_core::protocol::ClientMessage::Base;
@@ -95,7 +96,7 @@ impl JobClient {
         Err(ClientError::Unreachable(task))
     }
 
-    async fn fetch_from(&self, task: TaskId, holders: &SmallVec<[WorkerId; 2]>) -> Option<Encoded> {
+    async fn fetch_from(&self, task: TaskId, holders: &SmallVec<WorkerId, 2>) -> Option<Encoded> {
         let workers = self.workers();
         for info in holders.iter().filter_map(|holder| workers.get(holder)) {
             let mut found = None;

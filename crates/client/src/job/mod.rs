@@ -386,7 +386,7 @@ impl JobClient {
         &self,
         state: &mut JobState,
         parts: &CallParts,
-    ) -> Result<(SmallVec<[u32; 3]>, KindId), ClientError> {
+    ) -> Result<(SmallVec<u32, 3>, KindId), ClientError> {
         let input_index = |input: &Input| match input {
             Input::Key(name, _) => Err(ClientError::KeyOutsideGraph(name.clone())),
             Input::Future(future) if future.is_of(self) => {

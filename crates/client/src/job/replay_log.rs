@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use starling_codec::postcard;
 use starling_core::failure::TaskFailure;
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, Term};

@@ -145,7 +145,7 @@ impl JobClient {
             if let Some(holders) = &holders
                 && state.tasks.get(&task.index).is_some_and(|entry| entry.outcome.is_none())
             {
-                state.settle(task.index, Ok(ResultAt::Workers(SmallVec::from_slice(holders))));
+                state.settle(task.index, Ok(ResultAt::Workers(SmallVec::from(holders.as_slice()))));
             }
             // Sent last, so that the scheduler's reply also arrives last.
             let _ = placed.send(holders.map(|holders| (holders, nbytes)));

@@ -44,7 +44,7 @@ impl JobClient {
             let put = put_on(&mesh, task, value, targets, copies).await.map_err(|refusal| refusal.error);
             if let Some(client) = weak_self.upgrade() {
                 // The scheduler sends a message about a scattered value only if the value is lost.
-                let result = put.clone().map(|workers| ResultAt::Workers(SmallVec::from_vec(workers)));
+                let result = put.clone().map(|workers| ResultAt::Workers(SmallVec::from(workers)));
                 client.lock().settle(task.index, result);
             }
             // Sent after recording the outcome, so that a loss report cannot overtake it.

@@ -40,7 +40,7 @@ pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u3
             match positions[task] {
                 UNVISITED => {
                     positions[task] = IN_PROGRESS;
-                    let mut unvisited_inputs: SmallVec<[usize; 8]> =
+                    let mut unvisited_inputs: SmallVec<usize, 8> =
                         local_inputs(task).filter(|input| *input < task && positions[*input] == UNVISITED).collect();
                     // The task that is pushed last is placed first: the heaviest one, or of equals the one submitted
                     // first.

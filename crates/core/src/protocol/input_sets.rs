@@ -34,7 +34,7 @@ pub struct SetMember {
     /// The size of the whole output in bytes.
     pub nbytes: u64,
     /// The workers that hold the output.
-    pub holders: SmallVec<[WorkerId; 2]>,
+    pub holders: SmallVec<WorkerId, 2>,
 }
 
 /// Replaces the sets among an assignment's inputs by their members. `members_of` returns `None` for other inputs.
@@ -74,6 +74,8 @@ fn append_argument(payload: &mut Vec<u8>, mut position: usize) {
 
 #[cfg(test)]
 mod tests {
+    use starling_codec::postcard;
+
     use super::*;
 
     #[test]
@@ -81,7 +83,7 @@ mod tests {
         for position in [0, 127, 128, 300, 1_000_000] {
             let mut payload = Vec::new();
             append_argument(&mut payload, position);
-            assert_eq!(payload, postcard::to_stdvec(&(INPUT_ARGUMENT, position)).unwrap());
+            assert_eq!(payload, postcard::to_vec(&(INPUT_ARGUMENT, position)).unwrap());
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde::Serialize;
+use starling_codec::postcard;
 
 use crate::explain::{Explanation, Obstacle, ObstacleKind, Why};
 use crate::ids::{JobId, KindId, TaskId};
@@ -17,7 +18,7 @@ const JOB: JobId = JobId(7);
 const TASK: TaskId = TaskId::new(JOB, 3);
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).unwrap()
+    postcard::to_vec(value).unwrap()
 }
 
 fn weight() -> Weight {

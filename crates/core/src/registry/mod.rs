@@ -76,7 +76,7 @@ pub struct Change {
     /// The attempt that computed the output.
     pub attempt: Attempt,
     /// The output's partitions in persisted sets: index in [`Delta::sets`], and partition within that set.
-    pub places: SmallVec<[(u32, u32); 1]>,
+    pub places: SmallVec<(u32, u32), 1>,
 }
 
 /// A registry entry: one output on one node.
@@ -87,7 +87,7 @@ pub struct Holding {
     /// The output's size in bytes.
     pub nbytes: u64,
     /// The output's partitions in persisted sets; empty if it is unnamed, so that only its own job needs it.
-    pub places: SmallVec<[KeptPlace; 1]>,
+    pub places: SmallVec<KeptPlace, 1>,
 }
 
 /// A partition of a data set, or one result of a detached job.

@@ -1,7 +1,8 @@
 //! Tests of gossip convergence and of the size limits of the registry.
 
 use proptest::prelude::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
+use starling_codec::postcard;
 
 use super::*;
 use crate::ids::JobId;
@@ -28,7 +29,7 @@ fn mesh(nodes: u8) -> Vec<Registry> {
 fn pull_changes(registries: &mut [Registry], to: usize, from: usize, changes_max: usize) -> bool {
     let digest = registries[to].sparse_digest();
     let deltas = registries[from].lacking(&digest, changes_max);
-    let deltas: Vec<Delta> = postcard::from_bytes(&postcard::to_stdvec(&deltas).unwrap()).unwrap();
+    let deltas: Vec<Delta> = postcard::from_bytes(&postcard::to_vec(&deltas).unwrap()).unwrap();
     let mut is_new = false;
     for delta in &deltas {
         is_new |= registries[to].merge(delta);
@@ -118,7 +119,7 @@ fn restarted_node_is_accepted_with_new_change_numbers() {
 
 fn kept_holding(attempt: u32, name: &str, partition: u32) -> Holding {
     let set = Arc::new(KeptSet { name: KeptName::DataSet(name.to_owned()), partitions: 3 });
-    Holding { attempt: Attempt(attempt), nbytes: 10, places: smallvec![KeptPlace { set, partition }] }
+    Holding { attempt: Attempt(attempt), nbytes: 10, places: SmallVec::from([KeptPlace { set, partition }]) }
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn entries_beyond_the_per_peer_limit_are_ignored() {
         number,
         nbytes: Some(1),
         attempt: Attempt(1),
-        places: smallvec![(7, 0)],
+        places: SmallVec::from([(7, 0)]),
     };
     let changes = (1..=count).map(change).collect();
     let delta =
@@ -243,7 +244,7 @@ fn delta_with_numbers(numbers: &[u64]) -> Delta {
         number,
         nbytes: Some(1),
         attempt: Attempt(0),
-        places: smallvec![],
+        places: SmallVec::new(),
     };
     let changes = (0..).zip(numbers).map(change).collect();
     Delta { origin: node(1), after: 0, upto: u64::MAX, is_whole: false, left_out: 0, sets: Vec::new(), changes }

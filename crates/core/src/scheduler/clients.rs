@@ -327,7 +327,7 @@ impl Scheduler {
         let client = job.client;
         let (task, index) = (spec.task, spec.task.index);
         let mut unfinished = 0;
-        let mut released: SmallVec<[u32; 4]> = SmallVec::new();
+        let mut released: SmallVec<u32, 4> = SmallVec::new();
         let mut processing_input = None;
         let may_be_sent_ahead = spec.inputs.len() <= send_ahead::INPUTS_MAX;
         for input in &spec.inputs {
@@ -393,7 +393,7 @@ impl Scheduler {
         self.submission = self.submission.wrapping_add(1);
         for ((index, nbytes, workers), order) in values.into_iter().zip(0..) {
             let task = TaskId::new(job_id, index);
-            let mut holders: SmallVec<[PoolSlot; 2]> = SmallVec::new();
+            let mut holders: SmallVec<PoolSlot, 2> = SmallVec::new();
             let nbytes = nbytes.min(NBYTES_MAX);
             for worker in workers {
                 if let Some(slot) = self.holder_of_scattered(worker).filter(|slot| !holders.contains(slot)) {

@@ -44,7 +44,7 @@ const STREAKS_MAX: usize = 10_000;
 /// The maximum number of characters of an error in a warning.
 const ERROR_CHARS_MAX: usize = 300;
 
-type WorkerIds = SmallVec<[WorkerId; 4]>;
+type WorkerIds = SmallVec<WorkerId, 4>;
 
 /// Recent task failures. Empty under protocols whose retries run on any worker.
 #[derive(Debug, Default)]
@@ -162,7 +162,7 @@ impl ClusterState {
             }
             return self.blame_function(kind);
         }
-        let failed_on = WorkerIds::from_slice(self.failures.workers_of(task));
+        let failed_on = WorkerIds::from(self.failures.workers_of(task));
         if failed_on.is_empty() {
             self.failures.flaky.remove(&kind);
         }
@@ -218,7 +218,7 @@ impl ClusterState {
         self.set_avoided(task, Vec::new());
         let Some(record) = self.jobs.get(task).filter(|_| self.pinned_worker(task).is_none()) else { return };
         let kind = self.kinds.display_id(record.kind);
-        let mut failed_on = WorkerIds::from_slice(self.failures.workers_of(task));
+        let mut failed_on = WorkerIds::from(self.failures.workers_of(task));
         failed_on.retain(|worker| self.pool.slot(*worker).is_some());
         let mut suspects = failed_on.clone();
         if !self.failures.flaky.contains(&kind) {

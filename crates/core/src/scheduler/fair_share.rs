@@ -37,7 +37,7 @@ struct QueueHead {
     task: TaskId,
 }
 
-type QueueHeads = SmallVec<[QueueHead; 8]>;
+type QueueHeads = SmallVec<QueueHead, 8>;
 
 /// A job's rank among competing jobs; the lowest goes first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,7 +128,7 @@ impl ClusterState {
     fn choose(&mut self, mut candidates: QueueHeads, slot: PoolSlot) -> Option<QueueHead> {
         let user_priority = candidates.iter().map(|candidate| candidate.priority.user).min()?;
         candidates.retain(|candidate| candidate.priority.user == user_priority);
-        let mut jobs: SmallVec<[JobId; 8]> = candidates.iter().map(|candidate| candidate.task.job).collect();
+        let mut jobs: SmallVec<JobId, 8> = candidates.iter().map(|candidate| candidate.task.job).collect();
         jobs.sort_unstable();
         jobs.dedup();
         let weights =
@@ -157,7 +157,7 @@ impl ClusterState {
     /// The queue heads that a worker could take, in this order: its own queue, the root queue, the class queues, and
     /// some other workers' queues. Without the latter, a job would be confined to the workers that hold its inputs.
     fn candidates(&mut self, slot: PoolSlot) -> QueueHeads {
-        let mut queues: SmallVec<[(QueueId, usize); 8]> = SmallVec::new();
+        let mut queues: SmallVec<(QueueId, usize), 8> = SmallVec::new();
         queues.extend([(QueueId::Worker(slot), 0), (QueueId::Roots, 0)]);
         let classes = self.classes.waiting().filter(|class| self.may_run_on(*class, slot));
         queues.extend(classes.map(|class| (QueueId::Class(class), 0)));

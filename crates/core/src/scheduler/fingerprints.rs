@@ -40,7 +40,7 @@ const ORPHANS_MAX: usize = 1_000_000;
 pub(super) struct FingerprintTable {
     pub(super) jobs: BTreeMap<JobId, JobFingerprints>,
     /// The reports about tasks that a client may still restore.
-    orphans: BTreeMap<TaskId, SmallVec<[OutputFingerprint; 1]>>,
+    orphans: BTreeMap<TaskId, SmallVec<OutputFingerprint, 1>>,
 }
 
 /// The entries of one job, by task index. All but `restored` are of known tasks.

@@ -119,7 +119,7 @@ pub(super) fn set_problem(job: &Job, submission: &[TaskSpec], spec: &TaskSpec) -
         Some(input) => input.kind == INPUT_SET,
         None => job.get(*index).is_some_and(|input| input.is_set),
     };
-    let mut sets: SmallVec<[u32; 4]> = spec.inputs.iter().copied().filter(is_set).collect();
+    let mut sets: SmallVec<u32, 4> = spec.inputs.iter().copied().filter(is_set).collect();
     if spec.kind == INPUT_SET && !sets.is_empty() {
         return Some("an input set cannot be a member of another one: name its members");
     }

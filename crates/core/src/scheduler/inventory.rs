@@ -37,8 +37,8 @@ struct OrphanOutput {
 /// The outputs and executions of unknown tasks.
 #[derive(Debug, Default)]
 pub(super) struct OrphanTable {
-    outputs: BTreeMap<TaskId, SmallVec<[OrphanOutput; 1]>>,
-    running: BTreeMap<TaskId, SmallVec<[(PoolSlot, StillRunning); 1]>>,
+    outputs: BTreeMap<TaskId, SmallVec<OrphanOutput, 1>>,
+    running: BTreeMap<TaskId, SmallVec<(PoolSlot, StillRunning), 1>>,
     /// The time of the next sweep.
     next_sweep_at: Time,
     /// The end of the grace period in which reconnecting clients may claim orphans.
@@ -112,7 +112,7 @@ impl OrphanTable {
 /// An orphaned output or execution that a restored task has claimed.
 #[derive(Debug)]
 pub(super) enum ClaimedWork {
-    Output { attempt: Attempt, nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
+    Output { attempt: Attempt, nbytes: u64, holders: SmallVec<PoolSlot, 2> },
     Running { slot: PoolSlot, attempt: Attempt, is_suspended: bool },
 }
 

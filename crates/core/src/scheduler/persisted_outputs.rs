@@ -88,7 +88,7 @@ pub(super) struct PersistedOutputs {
     kept: BTreeMap<KeptName, PersistedTasks>,
     /// The clients that wait for the ledger.
     waiters: Vec<LedgerWaiter>,
-    watchers: BTreeMap<TaskId, SmallVec<[ClientId; 1]>>,
+    watchers: BTreeMap<TaskId, SmallVec<ClientId, 1>>,
     /// The number of job ids that the ledger was asked to reserve; `None` if there is no ledger.
     reserved: Option<u32>,
 }

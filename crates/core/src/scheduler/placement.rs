@@ -171,7 +171,7 @@ impl ClusterState {
         let class = self.classes.get(class_id)?;
         let needs = &class.requirements.resources;
         let eligible = class.eligible();
-        let mut local_bytes: SmallVec<[(PoolSlot, u64); 8]> = SmallVec::new();
+        let mut local_bytes: SmallVec<(PoolSlot, u64), 8> = SmallVec::new();
         for (input, share) in record.input_sizes().take(SCAN_MAX) {
             let Some(StateData::Memory { nbytes, holders }) = job.get(input).map(|record| &record.state) else {
                 continue;
@@ -220,7 +220,7 @@ impl ClusterState {
         if self.classes.has_no_queued_tasks() {
             return None;
         }
-        let waiting: SmallVec<[ClassId; 8]> = self.classes.waiting().collect();
+        let waiting: SmallVec<ClassId, 8> = self.classes.waiting().collect();
         let mut best = None;
         for class_id in waiting {
             let may_run = self.pool.get(slot).zip(self.classes.get(class_id)).is_some_and(|(worker, class)| {
@@ -262,7 +262,7 @@ impl ClusterState {
         if self.placement.bytes_by_worker.len() < self.pool.slots_len() {
             self.placement.bytes_by_worker.resize(self.pool.slots_len(), 0);
         }
-        let mut candidates: SmallVec<[PoolSlot; 8]> = SmallVec::new();
+        let mut candidates: SmallVec<PoolSlot, 8> = SmallVec::new();
         let mut total: u64 = 0;
         for (input, share) in record.input_sizes() {
             let Some(StateData::Memory { nbytes, holders }) = job.get(input).map(|record| &record.state) else {
@@ -457,7 +457,7 @@ impl ClusterState {
 }
 
 /// The ids of an output's holders. If there are many, `seed` selects some of them, so that the fetches are spread.
-pub(super) fn holder_ids(pool: &WorkerPool, holders: &[PoolSlot], seed: u32) -> SmallVec<[WorkerId; 2]> {
+pub(super) fn holder_ids(pool: &WorkerPool, holders: &[PoolSlot], seed: u32) -> SmallVec<WorkerId, 2> {
     let start = if holders.len() > HOLDERS_MAX { seed as usize % holders.len() } else { 0 };
     let selected = holders[start..].iter().chain(&holders[..start]).take(HOLDERS_MAX);
     selected.filter_map(|slot| pool.get(*slot).map(|worker| worker.id)).collect()

@@ -547,7 +547,7 @@ impl WorkerPool {
     }
 
     /// A sample of the workers that have nothing to do.
-    pub(super) fn idle(&self) -> SmallVec<[PoolSlot; SAMPLE_SIZE]> {
+    pub(super) fn idle(&self) -> SmallVec<PoolSlot, SAMPLE_SIZE> {
         self.by_load[LoadLevel::Idle as usize].iter().copied().take(SAMPLE_SIZE).collect()
     }
 

@@ -88,7 +88,7 @@ pub(super) enum StateData {
     /// `claim_us` its contribution to the job's [usage](super::usage).
     Processing { worker: PoolSlot, position: u32, expected_us: u32, claim_us: u32, phase: ProcessingPhase },
     /// These workers hold the output. There is at least one between events.
-    Memory { nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
+    Memory { nbytes: u64, holders: SmallVec<PoolSlot, 2> },
     /// The task or one of its inputs has failed permanently.
     Erred { failure: Arc<TaskFailure> },
 }
@@ -130,9 +130,9 @@ pub(super) struct SchedulerTask {
     pub(super) state: StateData,
     pub(super) payload: Bytes,
     /// The indices of the inputs. Each of them has a record as long as this one exists.
-    pub(super) inputs: SmallVec<[u32; 3]>,
+    pub(super) inputs: SmallVec<u32, 3>,
     /// The indices of all tasks that depend on this one. Forgotten ones are removed lazily.
-    pub(super) dependents: SmallVec<[u32; 4]>,
+    pub(super) dependents: SmallVec<u32, 4>,
     /// The number of `dependents` that have a record.
     pub(super) dependents_live: u32,
     /// The number of `dependents` that [need](SchedulerTask::needs_inputs) this output.

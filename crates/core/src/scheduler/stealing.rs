@@ -91,7 +91,7 @@ impl ClusterState {
         // The most recently assigned tasks would start last.
         let newest_tasks = worker.processing.iter().rev().take(SCAN_MAX).copied();
         let is_stealable = |task: &TaskId| matches!(self.phase_of(*task), Some(ProcessingPhase::Sent));
-        let tasks: SmallVec<[(TaskId, PoolSlot); STEAL_REQUESTS_MAX]> =
+        let tasks: SmallVec<(TaskId, PoolSlot), STEAL_REQUESTS_MAX> =
             newest_tasks.filter(is_stealable).filter_map(&mut thief_for).take(steal_count).collect();
         for (task, thief) in &tasks {
             self.request_steal(*task, victim, *thief, effects);

@@ -50,7 +50,7 @@ struct ReplicaTransfer {
     from: Option<PoolSlot>,
     request: Option<u64>,
     /// The recipients that have already failed.
-    tried: SmallVec<[PoolSlot; 2]>,
+    tried: SmallVec<PoolSlot, 2>,
     /// True if the recipient knows only one of several holders.
     has_single_source: bool,
 }
@@ -58,7 +58,7 @@ struct ReplicaTransfer {
 /// The transfers in flight, with their requests.
 #[derive(Debug, Default)]
 pub(super) struct TransferTable {
-    by_task: BTreeMap<TaskId, SmallVec<[ReplicaTransfer; 1]>>,
+    by_task: BTreeMap<TaskId, SmallVec<ReplicaTransfer, 1>>,
     requests: BTreeMap<u64, TransferRequest>,
     next_request: u64,
     /// The workers that are about to leave, each with the requests that wait for it.
@@ -167,7 +167,7 @@ impl Scheduler {
         to: PoolSlot,
         from: Option<PoolSlot>,
         request: Option<u64>,
-        tried: SmallVec<[PoolSlot; 2]>,
+        tried: SmallVec<PoolSlot, 2>,
         effects: &mut Outputs,
     ) -> bool {
         if self.cluster.pin_of(task).is_some() {
@@ -259,7 +259,7 @@ impl Scheduler {
         for transfer in self.take_transfers(task, |transfer| transfer.to == slot) {
             // The second attempt names all holders.
             if transfer.has_single_source
-                && self.start_transfer(task, slot, None, transfer.request, SmallVec::from_slice(&[slot]), effects)
+                && self.start_transfer(task, slot, None, transfer.request, SmallVec::from(&[slot]), effects)
             {
                 self.transfers.complete_one(transfer.request, Ok(0), effects);
             } else {

@@ -341,7 +341,7 @@ impl Scheduler {
         slot: PoolSlot,
         task: TaskId,
         attempt: Attempt,
-        missing: Vec<(TaskId, SmallVec<[WorkerId; 2]>)>,
+        missing: Vec<(TaskId, SmallVec<WorkerId, 2>)>,
         effects: &mut Outputs,
     ) {
         if !self.cluster.is_current(slot, task, attempt) {

@@ -71,7 +71,7 @@ pub(super) enum ResultPolicy {
     /// The result is reported. There is an assignment, which has the inputs.
     Reported,
     /// The result is dropped. The assignment was cancelled, and the thread was told to stop.
-    Dropped { inputs: SmallVec<[TaskId; 3]> },
+    Dropped { inputs: SmallVec<TaskId, 3> },
     /// The thread is abandoned, because the task timed out or the next attempt waits for it. A result that was stored
     /// first is an ordinary replica.
     Abandoned,

@@ -1,6 +1,6 @@
 //! Hands tasks back to the scheduler without a steal request: when the worker is draining, or has lost their inputs.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::ids::{Attempt, TaskId};
 use crate::protocol::WorkerEffects;
@@ -49,7 +49,7 @@ impl Worker {
             return;
         };
         let lost = assigned.inputs.iter().filter(|input| is_lost(**input));
-        let missing: Vec<_> = lost.map(|input| (input.whole(), smallvec![own_id])).collect();
+        let missing: Vec<_> = lost.map(|input| (input.whole(), SmallVec::from([own_id]))).collect();
         let assigned_attempt = assigned.attempt;
         if missing.is_empty() || self.remove_running(task, attempt).is_none() {
             return;

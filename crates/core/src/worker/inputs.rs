@@ -43,9 +43,9 @@ pub(super) struct MissingInput {
     /// The most urgent (lowest) priority of the tasks that wait for it.
     pub(super) priority: Priority,
     /// The possible holders that have not been tried.
-    pub(super) untried: SmallVec<[WorkerId; 2]>,
+    pub(super) untried: SmallVec<WorkerId, 2>,
     /// The workers that did not have the output, or are unreachable.
-    pub(super) tried: SmallVec<[WorkerId; 2]>,
+    pub(super) tried: SmallVec<WorkerId, 2>,
     /// True if the registry was searched since the scheduler last named a holder.
     pub(super) is_looked_up: bool,
     /// The number of references to the output as an input of an assignment. It is 0 only while the output is being
@@ -54,7 +54,7 @@ pub(super) struct MissingInput {
     /// True if the scheduler has requested a replica here and waits for the reply.
     pub(super) is_acquired: bool,
     /// The waiting assignments with their serial numbers, once per reference to the output. Entries may be stale.
-    waiting: SmallVec<[(TaskId, u64); 1]>,
+    waiting: SmallVec<(TaskId, u64), 1>,
 }
 
 /// The fetch state of a missing input.

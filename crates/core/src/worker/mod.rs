@@ -294,7 +294,7 @@ pub struct Execution {
     pub payload: Bytes,
     /// The outputs that are arguments. The payload refers to them by position. Each is in the store, as a whole or as
     /// the part that the task takes.
-    pub inputs: SmallVec<[TaskId; 3]>,
+    pub inputs: SmallVec<TaskId, 3>,
     /// The part that the task takes of its inputs. Of an input that is here as a whole, the task reads only that part.
     pub part: Option<PartOf>,
     /// True if a small result shall be encoded as well.
@@ -327,7 +327,7 @@ struct AssignedTask {
     kind: KindId,
     /// The encoded arguments, until the task starts.
     payload: Bytes,
-    inputs: SmallVec<[TaskId; 3]>,
+    inputs: SmallVec<TaskId, 3>,
     priority: Priority,
     inline_result: bool,
     may_be_told_late: bool,

@@ -94,7 +94,7 @@ impl Worker {
             let to_partition = |(set, partition): &(u32, u32)| {
                 Some(KeptPlace { set: Arc::clone(sets.get(*set as usize)?), partition: *partition })
             };
-            let places: SmallVec<[KeptPlace; 1]> = places.iter().filter_map(to_partition).collect();
+            let places: SmallVec<KeptPlace, 1> = places.iter().filter_map(to_partition).collect();
             let ValueInfo { attempt, nbytes } = output.value;
             effects.push(Effect::List { task, holding: Holding { attempt, nbytes, places } });
         }

@@ -76,7 +76,7 @@ impl Writer<'_> {
             }
             let copied = progress.copied.get_or_insert_default().clone();
             let rows = progress.take_changes();
-            (rows, Some(copied).filter(|_| !progress.has_all_pages && progress.changes.is_empty()))
+            (rows, (!progress.has_all_pages && progress.changes.is_empty()).then_some(copied))
         };
         if let Some(after) = next_page {
             let (page, limit) = self.scan(after, Bytes::from_static(&[u8::MAX])).await?;

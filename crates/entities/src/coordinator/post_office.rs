@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_codec::postcard;
 use starling_quorum::{Quorum, Row, TableError, TableWrite};
 use tokio::time::sleep;
 
@@ -121,8 +122,8 @@ pub(super) async fn read_inbox(quorum: &Quorum, type_name: &str, key: &str, afte
 pub(super) async fn run(coordinator: &Coordinator) {
     loop {
         sleep(SCAN_INTERVAL).await;
-        let mut after =
-            Some(Bytes::from_static(INBOXES.0)).filter(|_| coordinator.state.lock().mail.counts().posts > 0);
+        let has_posts = coordinator.state.lock().mail.counts().posts > 0;
+        let mut after = has_posts.then_some(Bytes::from_static(INBOXES.0));
         let mut oldest: Option<Bytes> = None;
         while let Some(start) = after.take()
             && let Ok((keys, limit)) =

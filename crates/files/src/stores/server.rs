@@ -204,7 +204,8 @@ impl Server {
     /// An S3 server with TLS, and the certificate of its authority in PEM.
     pub fn s3_with_tls() -> (Server, String) {
         let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.key_pair.serialize_der().into());
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
+        #[expect(deprecated, reason = "the client of `object_store` uses ring too, and a test needs no other provider")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

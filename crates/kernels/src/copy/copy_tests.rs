@@ -1,3 +1,4 @@
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use super::*;
@@ -66,7 +67,7 @@ impl TestRng {
 pub(crate) fn all_indices(shape: &[usize]) -> Vec<Dims> {
     let count = shape.iter().product::<usize>();
     let index = |mut number: usize| {
-        let mut index = Dims::from_elem(0, shape.len());
+        let mut index = Dims::from_iter(repeat_n(0, shape.len()));
         for axis in (0..shape.len()).rev() {
             index[axis] = number % shape[axis];
             number /= shape[axis];

@@ -89,7 +89,7 @@ impl CopyAxis<'_> {
 struct CopyPlan<'a> {
     from: isize,
     to: isize,
-    axes: SmallVec<[CopyAxis<'a>; 4]>,
+    axes: SmallVec<CopyAxis<'a>, 4>,
     /// True if the last two axes are copied in tiles, because the source is transposed relative to the destination.
     is_tiled: bool,
 }
@@ -322,7 +322,7 @@ pub fn assemble(dtype: DType, shape: &[usize], fill: Scalar, pieces: &[Piece]) -
         return Ok(piece.chunk.clone());
     }
     let count = element_count(shape)?;
-    let pieces: SmallVec<[&Piece; 4]> = pieces.iter().filter(|piece| !piece.chunk.is_empty()).collect();
+    let pieces: SmallVec<&Piece, 4> = pieces.iter().filter(|piece| !piece.chunk.is_empty()).collect();
     with_element!(dtype, T => {
         let fill = fill.get::<T>().to_stored();
         let elements = match assemble_single_pass::<T>(shape, fill, &pieces)? {
@@ -392,7 +392,7 @@ impl Piece {
             };
             CopyAxis { len: self.chunk.shape()[axis], from: AxisOffsets::Stride(self.chunk.strides()[axis]), to }
         });
-        let axes: SmallVec<[CopyAxis<'_>; 4]> = axes.collect();
+        let axes: SmallVec<CopyAxis<'_>, 4> = axes.collect();
         let source = self.chunk.buffer::<T>()?;
         let plan = CopyPlan::new(self.chunk.offset(), first, axes);
         plan.copy_into::<<T::Stored as BitCopy>::As>(cast_slice(source), cast_slice_mut(block));

@@ -29,7 +29,7 @@ struct BlockWriter<'a, T> {
     /// The strides of the block.
     block_strides: Strides,
     fill: T,
-    layouts: SmallVec<[PieceLayout<'a, T>; 4]>,
+    layouts: SmallVec<PieceLayout<'a, T>, 4>,
     target: Vec<T>,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn assemble_single_pass<T: Element<Stored: BitCopy>>(
         return Ok(Some(Vec::new()));
     }
     let mut layouts = SmallVec::new();
-    let mut active: SmallVec<[ActivePiece; 4]> = SmallVec::new();
+    let mut active: SmallVec<ActivePiece, 4> = SmallVec::new();
     for piece in pieces {
         let starts =
             piece.to.iter().map(|target| if let AxisTarget::From(start) = target { Some(*start) } else { None });
@@ -98,7 +98,7 @@ impl<T: Pod> BlockWriter<'_, T> {
         while index < len {
             // The set of active pieces is constant up to `end`.
             let mut end = len;
-            let mut intersecting: SmallVec<[ActivePiece; 4]> = SmallVec::new();
+            let mut intersecting: SmallVec<ActivePiece, 4> = SmallVec::new();
             for (piece_index, first) in active {
                 let layout = &self.layouts[*piece_index];
                 let (start, stop) = (layout.starts[axis], layout.starts[axis] + layout.lens[axis]);

@@ -361,27 +361,45 @@ fn patch_large_angles<T: Copy + Into<f64>>(out: &mut [T], x: &[T], platform: fn(
 
 tile!(
     /// The sines of a tile.
-    sin_tile_f64, sin_f64, f64, f64::sin
+    sin_tile_f64,
+    sin_f64,
+    f64,
+    f64::sin
 );
 tile!(
     /// The cosines of a tile.
-    cos_tile_f64, cos_f64, f64, f64::cos
+    cos_tile_f64,
+    cos_f64,
+    f64,
+    f64::cos
 );
 tile!(
     /// The tangents of a tile.
-    tan_tile_f64, tan_f64, f64, f64::tan
+    tan_tile_f64,
+    tan_f64,
+    f64,
+    f64::tan
 );
 tile!(
     /// The sines of a tile.
-    sin_tile_f32, sin_f32, f32, f32::sin
+    sin_tile_f32,
+    sin_f32,
+    f32,
+    f32::sin
 );
 tile!(
     /// The cosines of a tile.
-    cos_tile_f32, cos_f32, f32, f32::cos
+    cos_tile_f32,
+    cos_f32,
+    f32,
+    f32::cos
 );
 tile!(
     /// The tangents of a tile.
-    tan_tile_f32, tan_f32, f32, f32::tan
+    tan_tile_f32,
+    tan_f32,
+    f32,
+    f32::tan
 );
 
 /// Defines a function for the sines and cosines of a tile, as [`tile`] does for one result.

@@ -15,7 +15,7 @@ pub fn count_bins(indices: &Chunk, weights: Option<&Chunk>, bins: usize) -> Resu
     let indices = indices.to_contiguous();
     with_element!(indices.dtype(), T => {
         let indices = contiguous_slice::<T>(&indices)?.iter().map(|index| {
-            let index = <T as Element>::of_stored(*index).cast::<i64>();
+            let index = Element::cast::<i64>(<T as Element>::of_stored(*index));
             let bin = usize::try_from(index).ok().filter(|bin| *bin < bins);
             bin.map(Some).ok_or(KernelError::Index { index, axis: 0, len: bins })
         });
@@ -53,7 +53,7 @@ pub fn histogram(values: &Chunk, edges: &[f64], weights: Option<&Chunk>) -> Resu
     let values = values.to_contiguous();
     with_element!(values.dtype(), T => {
         let values = contiguous_slice::<T>(&values)?.iter();
-        weights.sum(values.map(|value| Ok(bin_of(<T as Element>::of_stored(*value).cast::<f64>()))), bins)
+        weights.sum(values.map(|value| Ok(bin_of(Element::cast::<f64>(<T as Element>::of_stored(*value))))), bins)
     })
 }
 
@@ -74,7 +74,7 @@ impl Weights {
         let weights = weights.to_contiguous();
         with_element!(weights.dtype(), T => {
             let weights = contiguous_slice::<T>(&weights)?.iter();
-            Ok(Weights(Some(weights.map(|weight| <T as Element>::of_stored(*weight).cast::<f64>()).collect())))
+            Ok(Weights(Some(weights.map(|weight| Element::cast::<f64>(<T as Element>::of_stored(*weight))).collect())))
         })
     }
 

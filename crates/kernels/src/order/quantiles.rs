@@ -31,7 +31,7 @@ pub fn quantiles(chunk: &Chunk, axis: usize, probabilities: &[f64], skips_nan: b
         let mut lane = Lane::default();
         let elements = contiguous_slice::<T>(&elements)?.chunks(lanes.len());
         for (elements, results) in elements.zip(results.chunks_mut(probabilities.len().max(1))) {
-            let values = elements.iter().map(|element| <T as Element>::of_stored(*element).cast::<f64>());
+            let values = elements.iter().map(|element| Element::cast::<f64>(<T as Element>::of_stored(*element)));
             lane.fill(values, probabilities.len() >= FULL_SORT_MIN);
             if lane.keys.is_empty() || (lane.has_nan && !skips_nan) {
                 continue;

@@ -118,7 +118,7 @@ pub struct Source {
     /// The counter of the first element.
     pub start: u64,
     /// The counter's stride along each axis.
-    pub steps: SmallVec<[i64; 4]>,
+    pub steps: SmallVec<i64, 4>,
 }
 
 /// Generates the elements with the counters `counter`, `number + step` and so on. The distribution must be validated,

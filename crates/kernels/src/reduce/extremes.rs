@@ -1,7 +1,7 @@
 //! Accumulators for `min`, `max`, `argmin` and `argmax`.
 
 use bytemuck::{Pod, cast_slice};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::fold::{Accumulator, TileSpan, column};
 use crate::ops::{BLOCK, Prefetcher, SimdLevel};
@@ -139,8 +139,8 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for E
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        Ok(smallvec![Chunk::new::<T>(shape, self.0)?])
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
+        Ok(SmallVec::from([Chunk::new::<T>(shape, self.0)?]))
     }
 }
 
@@ -218,7 +218,7 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for A
         Ok(2)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        Ok(smallvec![Chunk::new::<T>(shape, self.values)?, Chunk::new::<i64>(shape, self.indices)?])
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
+        Ok(SmallVec::from([Chunk::new::<T>(shape, self.values)?, Chunk::new::<i64>(shape, self.indices)?]))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::extremes::{ArgExtremes, Comparable, Extremes};
 use super::moments::Moments;
@@ -48,7 +48,7 @@ pub(super) trait Accumulator {
     ///
     /// # Errors
     /// If the shape does not match.
-    fn chunks(self: Box<Self>, shape: &[usize], element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError>;
+    fn chunks(self: Box<Self>, shape: &[usize], element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError>;
 }
 
 /// The elements of one chunk of a partial result. It is validated, since partials come from other nodes.
@@ -76,7 +76,7 @@ const NARROW_COLS: usize = 16;
 
 /// A reduction of one block, in progress.
 pub(crate) struct BlockReduction {
-    inputs: SmallVec<[AccumulatorInput; 2]>,
+    inputs: SmallVec<AccumulatorInput, 2>,
     /// Scratch buffers for the preprocessing loops.
     scratch: [Register; 2],
 }
@@ -84,7 +84,7 @@ pub(crate) struct BlockReduction {
 /// An accumulator, and the preprocessing of its input.
 struct AccumulatorInput {
     /// The preprocessing loops, with their output dtypes.
-    loops: SmallVec<[(Loop, DType); 2]>,
+    loops: SmallVec<(Loop, DType), 2>,
     /// The dtype of the input; `None` if the accumulator reads no values.
     dtype: Option<DType>,
     states: Box<dyn Accumulator>,
@@ -119,7 +119,7 @@ impl BlockReduction {
         };
         let states = new_accumulators(Reduction { skips_nan, ..reduction }, acc_dtype, len, false)?;
         let inputs = loops.into_iter().zip(states).enumerate().map(|(position, (loops, states))| {
-            let loops = loops.into_iter().flatten().collect::<SmallVec<[_; 2]>>();
+            let loops = loops.into_iter().flatten().collect::<SmallVec<_, 2>>();
             let output = loops.last().map(|(_, dtype)| *dtype);
             AccumulatorInput { loops, dtype: output.or((position == 0).then_some(dtype)), states }
         });
@@ -244,7 +244,7 @@ fn boxed(states: impl Accumulator + 'static) -> Box<dyn Accumulator> {
     Box::new(states)
 }
 
-type Accumulators = SmallVec<[Box<dyn Accumulator>; 2]>;
+type Accumulators = SmallVec<Box<dyn Accumulator>, 2>;
 
 /// Creates the accumulators for values of dtype `acc_dtype`. If `merges`, they sum the counts of partial results.
 ///
@@ -265,24 +265,28 @@ fn new_accumulators(
         false => boxed(Sums::<1>::new(len)),
     };
     Ok(match reduction.fold {
-        Fold::Sum if acc_dtype.is_inexact() => smallvec![sums()],
-        Fold::Sum => smallvec![boxed(IntegerSums::new(len, is_signed))],
-        Fold::Prod if is_complex => smallvec![boxed(Products::<Complex64>::new(len))],
-        Fold::Prod if acc_dtype.is_inexact() => smallvec![boxed(Products::<f64>::new(len))],
-        Fold::Prod => smallvec![boxed(IntegerProducts::new(len, is_signed))],
-        Fold::Any | Fold::CountNonzero => smallvec![counts(CountMode::True)],
-        Fold::All => smallvec![counts(CountMode::False)],
-        Fold::Mean => smallvec![sums(), counts(if skips_nan { CountMode::True } else { CountMode::All })],
-        Fold::Min => smallvec![extreme_accumulator::<false>(acc_dtype, skips_nan, false, len), counts(CountMode::All)],
-        Fold::Max => smallvec![extreme_accumulator::<true>(acc_dtype, skips_nan, false, len), counts(CountMode::All)],
-        Fold::ArgMin => smallvec![extreme_accumulator::<false>(acc_dtype, skips_nan, true, len)],
-        Fold::ArgMax => smallvec![extreme_accumulator::<true>(acc_dtype, skips_nan, true, len)],
-        Fold::Var { .. } | Fold::Std { .. } => smallvec![match (is_complex, skips_nan) {
+        Fold::Sum if acc_dtype.is_inexact() => SmallVec::from([sums()]),
+        Fold::Sum => SmallVec::from([boxed(IntegerSums::new(len, is_signed))]),
+        Fold::Prod if is_complex => SmallVec::from([boxed(Products::<Complex64>::new(len))]),
+        Fold::Prod if acc_dtype.is_inexact() => SmallVec::from([boxed(Products::<f64>::new(len))]),
+        Fold::Prod => SmallVec::from([boxed(IntegerProducts::new(len, is_signed))]),
+        Fold::Any | Fold::CountNonzero => SmallVec::from([counts(CountMode::True)]),
+        Fold::All => SmallVec::from([counts(CountMode::False)]),
+        Fold::Mean => SmallVec::from([sums(), counts(if skips_nan { CountMode::True } else { CountMode::All })]),
+        Fold::Min => {
+            SmallVec::from([extreme_accumulator::<false>(acc_dtype, skips_nan, false, len), counts(CountMode::All)])
+        }
+        Fold::Max => {
+            SmallVec::from([extreme_accumulator::<true>(acc_dtype, skips_nan, false, len), counts(CountMode::All)])
+        }
+        Fold::ArgMin => SmallVec::from([extreme_accumulator::<false>(acc_dtype, skips_nan, true, len)]),
+        Fold::ArgMax => SmallVec::from([extreme_accumulator::<true>(acc_dtype, skips_nan, true, len)]),
+        Fold::Var { .. } | Fold::Std { .. } => SmallVec::from([match (is_complex, skips_nan) {
             (true, true) => boxed(Moments::<2, true>::new(len)),
             (true, false) => boxed(Moments::<2, false>::new(len)),
             (false, true) => boxed(Moments::<1, true>::new(len)),
             (false, false) => boxed(Moments::<1, false>::new(len)),
-        }],
+        }]),
     })
 }
 

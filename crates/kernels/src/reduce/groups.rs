@@ -1,5 +1,7 @@
 //! Group-by reductions along an axis.
 
+use std::iter::repeat_n;
+
 use super::fold::{BlockReduction, FOLDED_ROWS, TileSpan};
 use super::{Fold, Partial, Reduction};
 use crate::copy::take;
@@ -66,7 +68,7 @@ pub fn grouped(
     let mut result_shape = Dims::from(shape);
     result_shape[axis] = groups;
     let counts = starts().zip(&ends).map(|(start, end)| (end - start) as i64).collect();
-    let mut counts_shape = Dims::from_elem(1, shape.len());
+    let mut counts_shape = Dims::from_iter(repeat_n(1, shape.len()));
     counts_shape[axis] = groups;
     let counts = Chunk::new::<i64>(&counts_shape, counts)?.broadcast(&result_shape)?;
     let mut partial = block_reduction.finish(&result_shape, &counts)?;

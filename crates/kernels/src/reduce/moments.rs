@@ -4,7 +4,7 @@
 //! formula of Chan, Golub and LeVeque. This avoids cancellation when the mean is large and the variance small.
 
 use bytemuck::cast_slice;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::fold::{Accumulator, TileSpan, column};
 use super::sums::chunk_from_components;
@@ -188,13 +188,13 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Accumulator for Moments<PARTS, S
         Ok(3)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
         let counts = self.counts.iter().step_by(PARTS).map(|count| *count as i64).collect();
-        Ok(smallvec![
+        Ok(SmallVec::from([
             chunk_from_components::<PARTS>(shape, self.means)?,
             chunk_from_components::<PARTS>(shape, self.squares)?,
-            Chunk::new::<i64>(shape, counts)?
-        ])
+            Chunk::new::<i64>(shape, counts)?,
+        ]))
     }
 }
 

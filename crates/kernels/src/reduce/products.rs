@@ -3,7 +3,7 @@
 use std::ops::MulAssign;
 
 use bytemuck::{Pod, cast_slice};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::fold::{Accumulator, TileSpan, column};
 use crate::ops::{Prefetcher, SimdLevel};
@@ -46,8 +46,8 @@ impl<T: Element<Stored = T> + Pod + MulAssign> Accumulator for Products<T> {
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        Ok(smallvec![Chunk::new::<T>(shape, self.0)?])
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
+        Ok(SmallVec::from([Chunk::new::<T>(shape, self.0)?]))
     }
 }
 
@@ -108,7 +108,7 @@ impl Accumulator for IntegerProducts {
         Ok(2)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        Ok(smallvec![Chunk::new::<u64>(shape, self.magnitudes)?, Chunk::new::<i8>(shape, self.signs)?])
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
+        Ok(SmallVec::from([Chunk::new::<u64>(shape, self.magnitudes)?, Chunk::new::<i8>(shape, self.signs)?]))
     }
 }

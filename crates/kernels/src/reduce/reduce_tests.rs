@@ -1,3 +1,5 @@
+use std::iter::repeat_n;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -31,7 +33,7 @@ fn partial(chunk: &Chunk, reduction: Reduction, axes: &[bool], region: &Region) 
 }
 
 fn full_region(shape: &[usize]) -> Region {
-    Region { starts: Dims::from_elem(0, shape.len()), shape: shape.into() }
+    Region { starts: Dims::from_iter(repeat_n(0, shape.len())), shape: shape.into() }
 }
 
 /// Reduces a chunk along all axes.

@@ -1,7 +1,7 @@
 //! Accumulators for sums and counts.
 
 use bytemuck::cast_slice;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::fold::{Accumulator, TileSpan, column};
 use crate::ops::{BLOCK, Prefetcher, SimdLevel};
@@ -90,13 +90,13 @@ impl<const PARTS: usize> Accumulator for Sums<PARTS> {
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
         let totals = self
             .sums
             .iter()
             .zip(&self.compensation)
             .map(|(sum, compensation)| if compensation.is_finite() { sum + compensation } else { *sum });
-        Ok(smallvec![chunk_from_components::<PARTS>(shape, totals.collect())?])
+        Ok(SmallVec::from([chunk_from_components::<PARTS>(shape, totals.collect())?]))
     }
 }
 
@@ -126,7 +126,7 @@ fn sum<const PARTS: usize>(prefetcher: &mut Prefetcher<'_>, values: &[f64]) -> [
     let mut sums = [0.0; PARTS];
     prefetcher.prefetch_block();
     if values.len() < LANES {
-        for values in values.chunks_exact(PARTS) {
+        for values in values.as_chunks::<PARTS>().0 {
             for part in 0..PARTS {
                 sums[part] += values[part];
             }
@@ -247,8 +247,8 @@ impl Accumulator for IntegerSums {
         Ok(2)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        Ok(smallvec![Chunk::new::<i64>(shape, self.high)?, Chunk::new::<i64>(shape, self.low)?])
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
+        Ok(SmallVec::from([Chunk::new::<i64>(shape, self.high)?, Chunk::new::<i64>(shape, self.low)?]))
     }
 }
 
@@ -286,12 +286,12 @@ impl Accumulator for Counts {
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
                     // Bytes are 0 or 1, so a popcount counts eight at once.
-                    let mut words = values.chunks_exact(8);
+                    let (words, rest) = values.as_chunks::<8>();
                     let mut trues = 0;
-                    for word in &mut words {
-                        trues += word.try_into().map_or(0, u64::from_ne_bytes).count_ones();
+                    for word in words {
+                        trues += u64::from_ne_bytes(*word).count_ones();
                     }
-                    trues += words.remainder().iter().map(|value| u32::from(*value)).sum::<u32>();
+                    trues += rest.iter().map(|value| u32::from(*value)).sum::<u32>();
                     self.trues[span.offset + row * span.row_step] += i64::from(trues);
                 }
             },
@@ -323,9 +323,9 @@ impl Accumulator for Counts {
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], element_counts: &Chunk) -> Result<SmallVec<Chunk, 3>, KernelError> {
         let trues = Chunk::new::<i64>(shape, self.trues)?;
-        Ok(smallvec![match self.mode {
+        Ok(SmallVec::from([match self.mode {
             CountMode::True => trues,
             CountMode::All => element_counts.clone(),
             CountMode::False => {
@@ -334,6 +334,6 @@ impl Accumulator for Counts {
                 let trues = trues.elements::<i64>().unwrap_or_default();
                 Chunk::new::<i64>(shape, all.iter().zip(trues).map(|(all, trues)| all - trues).collect())?
             }
-        }])
+        }]))
     }
 }

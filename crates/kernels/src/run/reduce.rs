@@ -1,6 +1,7 @@
 //! Fuses reductions into a kernel: each output tile is reduced while it is still in the cache.
 
 use std::cmp::Reverse;
+use std::iter::repeat_n;
 
 use super::interpreter::Interpreter;
 use super::load::Inputs;
@@ -68,7 +69,7 @@ impl Kernel {
             shape.iter().zip(axes).map(|(len, is_reduced)| if *is_reduced { 1 } else { *len }).collect::<Dims>();
         // The results are in iteration order.
         let permuted_shape = in_order(&result_shape, &order);
-        let mut inverse_order = Dims::from_elem(0, order.len());
+        let mut inverse_order = Dims::from_iter(repeat_n(0, order.len()));
         order.iter().enumerate().for_each(|(position, axis)| inverse_order[*axis] = position);
         let element_counts = Chunk::full(&permuted_shape, Scalar::new(element_counts as i64));
         let partials = block_reductions.into_iter().map(|(_, block_reduction)| {

@@ -4,6 +4,8 @@
 //! all operands are coalesced, so most blocks become one long row. Tiles are grouped into panels of several rows, which
 //! matters for column-major operands and for reductions over rows.
 
+use std::iter::repeat_n;
+
 use smallvec::SmallVec;
 
 use crate::Dims;
@@ -13,13 +15,13 @@ use crate::reduce::FOLDED_ROWS;
 #[derive(Clone, Debug, Default)]
 pub(super) struct StridedLayout {
     pub(super) start: i64,
-    pub(super) steps: SmallVec<[i64; 4]>,
+    pub(super) steps: SmallVec<i64, 4>,
 }
 
 impl StridedLayout {
     /// The layout that maps every index to 0.
     pub(super) fn flat(axes: usize) -> StridedLayout {
-        StridedLayout { start: 0, steps: SmallVec::from_elem(0, axes) }
+        StridedLayout { start: 0, steps: SmallVec::from_iter(repeat_n(0, axes)) }
     }
 
     /// The layout with permuted axes.
@@ -141,14 +143,14 @@ impl IterationSpace {
             return;
         }
         let last = self.lens.len() - 1;
-        let mut index = Dims::from_elem(0, self.lens.len());
+        let mut index = Dims::from_iter(repeat_n(0, self.lens.len()));
         loop {
             let layouts = self.layouts.iter().map(|layout| {
                 let steps = layout.steps.iter().zip(&index).map(|(step, at)| step.wrapping_mul(*at as i64));
                 let start = steps.fold(layout.start, i64::wrapping_add);
                 PlaneLayout { start, row_step: layout.steps[tiling.row_axis], col_step: layout.steps[last] }
             });
-            let layouts = layouts.collect::<SmallVec<[PlaneLayout; 8]>>();
+            let layouts = layouts.collect::<SmallVec<PlaneLayout, 8>>();
             visit_plane(tiling, (self.lens[tiling.row_axis], self.lens[last]), &layouts, &mut visit);
             let next = (0..last).rev().filter(|axis| *axis != tiling.row_axis).find(|axis| {
                 index[*axis] = (index[*axis] + 1) % self.lens[*axis];

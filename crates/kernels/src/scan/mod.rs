@@ -116,7 +116,7 @@ fn totals<T: ScanAccumulator>(
 ) -> Result<Chunk, KernelError> {
     let dense = chunk.to_contiguous();
     let mut elements: Vec<T> = with_element!(chunk.dtype(), U => {
-        contiguous_slice::<U>(&dense)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
+        contiguous_slice::<U>(&dense)?.iter().map(|element| Element::cast::<T>(<U as Element>::of_stored(*element))).collect()
     });
     let is_sum = scan == Scan::Sum;
     if skips_nan {

@@ -62,7 +62,7 @@ impl RetainedValue {
     pub(super) fn new(value: Arc<ResendableValue>, budget: &Arc<RetentionBudget>) -> Arc<RetainedValue> {
         let reserved = budget
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(value.nbytes()));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(value.nbytes()));
         Arc::new(RetainedValue { value, budget: reserved.is_ok().then(|| Arc::clone(budget)) })
     }
 

@@ -78,7 +78,7 @@ impl ByteWindow {
     /// Takes a host's report of settled bytes.
     pub(crate) fn release(&self, bytes: u64) {
         let withhold = |excess: u64| (excess > 0).then(|| excess.saturating_sub(bytes));
-        let excess = self.excess.fetch_update(Ordering::AcqRel, Ordering::Acquire, withhold).unwrap_or(0);
+        let excess = self.excess.try_update(Ordering::AcqRel, Ordering::Acquire, withhold).unwrap_or(0);
         // A faulty host may report more than was sent.
         let used = COUNTED_BYTES_MAX.saturating_sub(self.free.available_permits()) as u64;
         self.free.add_permits(bytes.saturating_sub(excess).min(used) as usize);

@@ -90,7 +90,7 @@ impl FlowControl for LocalFlow {
         let settled = self.actor.0.settled.fetch_add(1, Ordering::Release) + 1;
         if settled.is_multiple_of(PERMIT_BATCH) {
             let withhold = |excess: u64| (excess > 0).then(|| excess.saturating_sub(PERMIT_BATCH));
-            let excess = self.actor.0.excess.fetch_update(Ordering::Relaxed, Ordering::Relaxed, withhold).unwrap_or(0);
+            let excess = self.actor.0.excess.try_update(Ordering::Relaxed, Ordering::Relaxed, withhold).unwrap_or(0);
             self.senders.0.window.add_permits(PERMIT_BATCH.saturating_sub(excess) as usize);
         }
     }

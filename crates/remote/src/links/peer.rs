@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use slab::Slab;
+use starling_codec::postcard;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
 use starling_core::protocol::V16;
@@ -496,7 +497,7 @@ impl RemoteTarget {
 
     fn release(&self, permits: u64) {
         let withhold = |excess: u64| (excess > 0).then(|| excess.saturating_sub(permits));
-        let excess = self.excess.fetch_update(Ordering::AcqRel, Ordering::Acquire, withhold).unwrap_or(0);
+        let excess = self.excess.try_update(Ordering::AcqRel, Ordering::Acquire, withhold).unwrap_or(0);
         self.window.add_permits(permits.saturating_sub(excess) as usize);
     }
 
@@ -622,7 +623,7 @@ impl RemoteTarget {
         let messages = u64::from(messages);
         let previous = self
             .unconfirmed
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |unconfirmed| Some(unconfirmed.saturating_sub(messages)))
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |unconfirmed| Some(unconfirmed.saturating_sub(messages)))
             .unwrap_or_default();
         let settled = messages.min(previous);
         self.release(settled);

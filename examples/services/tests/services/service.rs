@@ -15,7 +15,8 @@ pub(crate) const SECRET: &str = "STARLING_SECRET";
 /// The path of the example beside this test's binary.
 pub(crate) fn example(name: &str) -> PathBuf {
     let binary = std::env::current_exe().unwrap();
-    let path = binary.ancestors().nth(2).unwrap().join("examples").join(name);
+    // The test's binary is in `PROFILE/build/PACKAGE/HASH/out`.
+    let path = binary.ancestors().nth(5).unwrap().join("examples").join(name);
     assert!(path.exists(), "the example {name} was not built: run `./build --examples` first");
     path
 }

@@ -6,7 +6,7 @@
 //! Iterating over a block or building one unwinds the task if it was cancelled.
 
 use serde::{Deserialize, Serialize};
-use starling_codec::{Check, Place, try_by_position};
+use starling_codec::{Check, Place, postcard, try_by_position};
 use starling_core::failure::FailureCause;
 
 use crate::deep;
@@ -74,7 +74,7 @@ impl ItemBlock {
 }
 
 fn lens(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
-    bytes.chunks_exact(4).map(|len| u32::from_le_bytes([len[0], len[1], len[2], len[3]]) as usize)
+    bytes.as_chunks().0.iter().map(|len| u32::from_le_bytes(*len) as usize)
 }
 
 /// Decodes an item.
@@ -85,7 +85,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, FailureCa
     })?;
     decoded.map_err(|error| {
         let message = match error {
-            postcard::Error::WontImplement => format!(
+            postcard::Error::SelfDescribing => format!(
                 "{name} cannot travel between tasks (self-describing types such as serde_json::Value cannot): map it to a \
                  struct in the same stage"
             ),

@@ -22,15 +22,12 @@ const fn seed(len: u64) -> u64 {
 /// adversarial keys can collide, which only costs time.
 pub fn key_hash(key: &[u8]) -> u64 {
     let mut hash = seed(key.len() as u64);
-    let mut chunks = key.chunks_exact(8);
-    for chunk in &mut chunks {
-        hash = mix(
-            hash,
-            u64::from_le_bytes([chunk[0], chunk[1], chunk[2], chunk[3], chunk[4], chunk[5], chunk[6], chunk[7]]),
-        );
+    let (chunks, rest) = key.as_chunks::<8>();
+    for chunk in chunks {
+        hash = mix(hash, u64::from_le_bytes(*chunk));
     }
     let mut tail = [0; 8];
-    tail[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
+    tail[..rest.len()].copy_from_slice(rest);
     mix(mix(hash, u64::from_le_bytes(tail)), MULTIPLIER)
 }
 

@@ -93,7 +93,7 @@ impl SharedLocation {
 /// The shared memory in which `bytes` lie, and their offset there.
 fn find_region<'a>(mapped: &'a BTreeMap<usize, MappedRegion>, bytes: &Bytes) -> Option<(&'a MappedRegion, usize)> {
     // Non-empty `Bytes` keep their memory alive, so an address within a mapping belongs to that mapping.
-    let address = Some(bytes.as_ptr() as usize).filter(|_| !bytes.is_empty())?;
+    let address = (!bytes.is_empty()).then_some(bytes.as_ptr() as usize)?;
     let (start, region) = mapped.range(..=address).next_back()?;
     let offset = address - start;
     (offset + bytes.len() <= region.nbytes).then_some((region, offset))

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
+use std::iter::repeat_n;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -87,7 +88,7 @@ fn rechunk_for_writing(node: &Arc<Node>) -> Arc<Node> {
         return Arc::clone(node);
     }
     let shape = node.shape();
-    let mut unit = Dims::from_elem(1, shape.len());
+    let mut unit = Dims::from_iter(repeat_n(1, shape.len()));
     if let Some(last) = unit.last_mut() {
         *last = 0;
     }

@@ -1,5 +1,7 @@
 //! Reads a region from an `.npy` file.
 
+use std::iter::repeat_n;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_files::plain::{FoundFile, OpenFile, is_url};
@@ -76,7 +78,7 @@ impl NpySource {
         }
         // Split the outermost axes, down to the first whose slices fit into a block.
         let mut inner = self.shape.iter().fold(1_usize, |count, len| count.saturating_mul(*len));
-        let mut units = Dims::from_elem(0, self.shape.len());
+        let mut units = Dims::from_iter(repeat_n(0, self.shape.len()));
         for axis in order {
             inner /= self.shape[axis].max(1);
             units[axis] = 1;

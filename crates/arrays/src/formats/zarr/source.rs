@@ -1,5 +1,6 @@
 //! Reads a region from a Zarr array.
 
+use std::iter::repeat_n;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -140,7 +141,7 @@ impl ZarrSource {
 fn chunk_shape(array: &StoredArray<ZarrStorage>, dtype: DType, shape: &[usize]) -> Dims {
     let lengths = |chunk: Vec<NonZeroU64>| -> Dims { chunk.iter().map(|len| len.get() as usize).collect() };
     let Ok(chunk) = array.chunk_shape(&vec![0; shape.len()]).map(lengths) else {
-        return Dims::from_elem(0, shape.len());
+        return Dims::from_iter(repeat_n(0, shape.len()));
     };
     let count = chunk.iter().fold(1_usize, |count, len| count.saturating_mul(*len));
     if count <= auto_len(dtype) || !array.is_sharded() {

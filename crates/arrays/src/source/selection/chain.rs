@@ -13,7 +13,7 @@ impl AxisSelection {
     }
 
     /// The runs of the `len` indices from position `start` on.
-    fn slice_runs(&self, start: usize, len: usize) -> SmallVec<[StridedRange; 2]> {
+    fn slice_runs(&self, start: usize, len: usize) -> SmallVec<StridedRange, 2> {
         let (mut to_skip, mut remaining) = (start, len);
         let mut runs = SmallVec::new();
         for run in &self.0 {

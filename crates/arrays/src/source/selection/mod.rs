@@ -6,10 +6,11 @@
 
 mod chain;
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use starling_kernels::copy::{AxisTarget, take};
 use starling_kernels::{Chunk, Dims, KernelError};
 
@@ -20,10 +21,10 @@ use crate::view::{StridedRange, View, ViewAxis};
 /// An ordered selection of indices along one axis, as a sequence of strided runs. No run is empty, and a run of one
 /// index has step 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct AxisSelection(SmallVec<[StridedRange; 1]>);
+pub(crate) struct AxisSelection(SmallVec<StridedRange, 1>);
 
 /// A rectangular selection: the selected indices along each axis of an array (outer indexing).
-pub(crate) type Area = SmallVec<[AxisSelection; 4]>;
+pub(crate) type Area = SmallVec<AxisSelection, 4>;
 
 /// The part of an axis selection that falls into one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub(crate) struct BlockPart {
 }
 
 /// The parts of one axis.
-pub(crate) type Parts = SmallVec<[BlockPart; 2]>;
+pub(crate) type Parts = SmallVec<BlockPart, 2>;
 
 /// An index map along one axis: an [`AxisMap`] with cumulative run ends, for binary search.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,8 +114,8 @@ impl AxisSelection {
     pub(crate) fn run(start: usize, step: isize, len: usize) -> AxisSelection {
         match len {
             0 => AxisSelection::default(),
-            1 => AxisSelection(smallvec![StridedRange { start, step: 1, len }]),
-            _ => AxisSelection(smallvec![StridedRange { start, step, len }]),
+            1 => AxisSelection(SmallVec::from([StridedRange { start, step: 1, len }])),
+            _ => AxisSelection(SmallVec::from([StridedRange { start, step, len }])),
         }
     }
 
@@ -125,7 +126,7 @@ impl AxisSelection {
 
     /// Concatenates runs, and merges those that continue each other.
     pub(crate) fn of_runs(runs: impl IntoIterator<Item = StridedRange>) -> AxisSelection {
-        let mut joined: SmallVec<[StridedRange; 1]> = SmallVec::new();
+        let mut joined: SmallVec<StridedRange, 1> = SmallVec::new();
         for run in runs.into_iter().filter(|run| run.len > 0) {
             if let Some(last) = joined.last_mut() {
                 let distance = run.start.wrapping_sub(last.start) as isize;
@@ -229,7 +230,7 @@ impl AxisSelection {
 
     /// Splits the selection by block, in block order.
     pub(crate) fn parts(&self, chunks: &Cuts) -> Parts {
-        let mut segments: SmallVec<[(usize, StridedRange, StridedRange); 2]> = SmallVec::new();
+        let mut segments: SmallVec<(usize, StridedRange, StridedRange), 2> = SmallVec::new();
         let mut position = 0;
         for run in &self.0 {
             let mut offset = 0;
@@ -260,7 +261,7 @@ impl AxisSelection {
         let part = |(run_index, run): (usize, &StridedRange)| {
             let to = AxisTarget::From(position);
             position += run.len;
-            BlockPart { block: run_index, from: AxisSelection(smallvec![*run]), to }
+            BlockPart { block: run_index, from: AxisSelection(SmallVec::from([*run])), to }
         };
         self.0.iter().enumerate().map(part).collect()
     }
@@ -392,11 +393,11 @@ pub(crate) fn for_each_combination<E>(
     axes: &[Parts],
     mut visit: impl FnMut(&[&BlockPart]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let Some(mut combination) = axes.iter().map(|parts| parts.first()).collect::<Option<SmallVec<[&BlockPart; 4]>>>()
+    let Some(mut combination) = axes.iter().map(|parts| parts.first()).collect::<Option<SmallVec<&BlockPart, 4>>>()
     else {
         return Ok(());
     };
-    let mut position = Dims::from_elem(0, axes.len());
+    let mut position = Dims::from_iter(repeat_n(0, axes.len()));
     loop {
         visit(&combination)?;
         // Advance the last axis that has another part, and reset the axes after it.

@@ -101,7 +101,7 @@ async fn poll_loop(
     sender: watch::Sender<Arc<MetricsSnapshot>>,
 ) {
     let mut outputs = sender.borrow().outputs.clone();
-    for tick in 1_u64.. {
+    for tick in 1..=u64::MAX {
         sleep(POLL_INTERVAL).await;
         if tick.is_multiple_of(SLOW_POLL_EVERY) {
             outputs = viewer.outputs().await;

@@ -146,7 +146,7 @@ async fn waking_a_waiter_may_drop_the_last_future() {
     assert!(orphan.0.lock().unwrap().as_mut().unwrap().as_mut().poll(&mut context).is_pending());
     let shared_client = Arc::clone(&client);
     run_with_timeout(move || {
-        let result = starling_core::wire::ResultAt::Workers(smallvec::smallvec![WorkerId(1)]);
+        let result = starling_core::wire::ResultAt::Workers(smallvec::SmallVec::from([WorkerId(1)]));
         shared_client.handle(vec![ToClient::Finished { task, nbytes: 1, result }]);
     });
     assert_eq!(persisted_tasks::released(&client), [task]);

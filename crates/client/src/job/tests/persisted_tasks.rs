@@ -1,6 +1,7 @@
 //! Tests of detached jobs and data sets.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
+use starling_codec::postcard;
 use starling_core::protocol::ClientMessage::Base;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{JobSummary, KeptName, ResultAt, SubmitError};
@@ -105,7 +106,11 @@ async fn a_detached_job_is_opened_sent_in_batches_kept_and_then_released() {
     // The client ignores replies to other requests, and outcomes of tasks that it is not waiting for.
     reply_done(&client, token + 1, "no");
     let task = TaskId::new(DETACHED, 5);
-    client.handle(vec![ToClient::Finished { task, nbytes: 1, result: ResultAt::Workers(smallvec![WorkerId(1)]) }]);
+    client.handle(vec![ToClient::Finished {
+        task,
+        nbytes: 1,
+        result: ResultAt::Workers(SmallVec::from([WorkerId(1)])),
+    }]);
     assert!(!detaching.is_finished());
     reply_done(&client, token, "");
     assert_eq!(detaching.await.unwrap(), Ok(DETACHED));
@@ -271,7 +276,7 @@ pub(super) async fn watched(client: &Arc<JobClient>, task: TaskId) -> Future<u64
 }
 
 pub(super) fn inline(task: TaskId, value: u64) -> ToClient {
-    let encoded = postcard::to_stdvec(&Encoded::of(&value).unwrap()).unwrap();
+    let encoded = postcard::to_vec(&Encoded::of(&value).unwrap()).unwrap();
     ToClient::Finished { task, nbytes: 1, result: ResultAt::Inline(encoded.into()) }
 }
 
@@ -320,7 +325,7 @@ async fn kept_tasks_are_watched_again_after_a_reconnect_unless_failed() {
     let client = client().await;
     let [finished, failed, pending] = [0, 1, 2].map(|index| TaskId::new(JobId(80), index));
     let _held = [watched(&client, finished).await, watched(&client, failed).await, watched(&client, pending).await];
-    let location = ResultAt::Workers(smallvec![WorkerId(4)]);
+    let location = ResultAt::Workers(SmallVec::from([WorkerId(4)]));
     client.handle(vec![
         ToClient::Finished { task: finished, nbytes: 9, result: location },
         ToClient::Failed { task: failed, failure: failure(failed, FailureCause::Cancelled) },
@@ -342,7 +347,7 @@ async fn kept_tasks_are_watched_again_after_a_reconnect_unless_failed() {
 async fn a_kept_result_with_a_stale_location_is_requested_and_watched_again() {
     let client = client().await;
     let kept = watched(&client, PERSISTED).await;
-    let gone = ResultAt::Workers(smallvec![WorkerId(4)]);
+    let gone = ResultAt::Workers(SmallVec::from([WorkerId(4)]));
     client.handle(vec![ToClient::Finished { task: PERSISTED, nbytes: 9, result: gone }]);
     let fetching = tokio::spawn(async move { kept.result().await });
     let expected = [

@@ -1,6 +1,6 @@
 //! Tests of retries, of tasks without futures, of restarts, and of persisted outputs as inputs.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use starling_core::protocol::ClientMessage::{self, Base};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::ResultAt;
@@ -160,7 +160,7 @@ async fn one_copy_task_serves_all_dependents_of_a_kept_output() {
     let kept = watched(&client, PERSISTED).await;
     client.handle(vec![
         ToClient::Worker { worker: WorkerId(4), info: worker_named("one") },
-        ToClient::Finished { task: PERSISTED, nbytes: 9, result: ResultAt::Workers(smallvec![WorkerId(4)]) },
+        ToClient::Finished { task: PERSISTED, nbytes: 9, result: ResultAt::Workers(SmallVec::from([WorkerId(4)])) },
     ]);
     let dependents =
         [cluster.submit(call().arg::<u64>(&kept)), cluster.submit(call().arg::<u64>(&kept).arg::<u64>(&kept))];

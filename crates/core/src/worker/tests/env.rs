@@ -7,7 +7,8 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
+use starling_codec::postcard;
 
 use crate::failure::FailureCause;
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, Time, WorkerId};
@@ -69,7 +70,7 @@ pub(super) fn needs(resource: &str, count: u64) -> Requirements {
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(message: &T) -> T {
-    postcard::from_bytes(&postcard::to_allocvec(message).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(message).unwrap()).unwrap()
 }
 
 impl Env {
@@ -219,7 +220,8 @@ impl Env {
     /// Lists outputs in the registry as partitions of a data set, each under its own index.
     pub(super) fn list(&mut self, outputs: &[u32]) {
         let set = KeptSet { name: KeptName::DataSet("a".into()), partitions: 10 };
-        let outputs = outputs.iter().map(|index| ListedOutput { task: task(*index), places: smallvec![(0, *index)] });
+        let outputs =
+            outputs.iter().map(|index| ListedOutput { task: task(*index), places: SmallVec::from([(0, *index)]) });
         let message = ToWorker::List { sets: vec![set.into()], outputs: outputs.collect() };
         self.order(message);
     }

@@ -132,7 +132,7 @@ fn written_pages() -> Result<Vec<Vec<u8>>> {
     let mut samples = Vec::new();
     for first in 0..2 * COLUMNS.len() {
         let (data_type, is_optional) = (&COLUMNS[first / 2].0, first % 2 == 1);
-        let numbers = (0..ROWS as i32).map(|row| Some(row.max(20) % 11).filter(|_| !is_optional || row % 7 > 0));
+        let numbers = (0..ROWS as i32).map(|row| (!is_optional || row % 7 > 0).then_some(row.max(20) % 11));
         let mut values: ArrayRef = Arc::new(numbers.collect::<Int32Array>());
         if *data_type == DataType::BinaryView {
             values = cast(&values, &DataType::Utf8View)?;
