@@ -84,11 +84,11 @@ def test_a_damaged_checkout_is_repaired_and_no_other_repository_is_touched(commi
 
 def test_only_the_intermediate_files_of_cargo_stay(folder):
     assert update(folder).returncode == 0
-    create(folder / "target", "debug/build/node/1/out/node", "debug/node", "debug/examples/shop")
+    create(folder / "target", "debug/build/node/1/out/libnode.rlib", "debug/node", "debug/examples/shop")
     create(folder / "target", "api/x.json", "logs/a.log")
     assert update(folder).returncode == 0
     assert [path.name for path in folder.glob("target/*/**/*") if path.is_file() and "logs" not in path.parts] == [
-        "node-1"
+        "libnode.rlib"
     ]
     assert Path("target/logs/a.log").exists()
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use starling_actors::{
     AccessError, Cluster, ConnectOptions, DataDir, Node, NodeConfig, NodeRole, RotateOptions, Stopped,
 };
-use starling_codec::postcard;
 use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, KeptName, ToClient};
 use starling_link::{Hello, LinkRefusal, MessageReceiver, Welcome, encode_one, frame_with};

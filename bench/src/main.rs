@@ -45,7 +45,7 @@ use report::BenchReport;
 
 /// The allocator of the `node` binary. A fresh buffer from the system would cost more than most kernels.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: starling::MiMalloc = starling::MiMalloc;
 
 /// Measure Starling, and other systems beside it.
 #[derive(Debug, Parser)]

@@ -26,7 +26,7 @@ use starling::prelude::*;
 
 /// Blocks are large, and this allocator reuses their memory.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: starling::MiMalloc = starling::MiMalloc;
 
 const FIRST_YEAR: usize = 1980;
 const MONTHS: usize = 40 * 12;

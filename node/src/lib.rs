@@ -2,6 +2,6 @@
 //! package's `starling` command both call it.
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: starling::MiMalloc = starling::MiMalloc;
 
 pub use starling::main;

@@ -10,9 +10,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::LazyLock;
 use std::thread::{Builder, JoinHandle};
 
+use postcard::{Error, de_flavors, ser_flavors};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::postcard::{self, Error, de_flavors, ser_flavors};
 use starling_codec::{AnyValue, Check};
 
 use crate::memory;
@@ -182,36 +182,29 @@ impl<F> StackGuardFlavor<F> {
 
 impl<F: ser_flavors::Flavor> ser_flavors::Flavor for StackGuardFlavor<F> {
     type Output = F::Output;
-    type PushError = Error;
-    type FinalizeError = F::FinalizeError;
 
     #[inline(always)]
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
-        if self.floor.is_reached() { Err(Error::Output) } else { self.storage.try_extend(data).or(Err(Error::Output)) }
+        if self.floor.is_reached() { Err(Error::SerializeBufferFull) } else { self.storage.try_extend(data) }
     }
 
     #[inline(always)]
     fn try_push(&mut self, data: u8) -> postcard::Result<()> {
-        if self.floor.is_reached() { Err(Error::Output) } else { self.storage.try_push(data).or(Err(Error::Output)) }
+        if self.floor.is_reached() { Err(Error::SerializeBufferFull) } else { self.storage.try_push(data) }
     }
 
-    fn finalize(self) -> Result<F::Output, F::FinalizeError> {
+    fn finalize(self) -> postcard::Result<F::Output> {
         self.storage.finalize()
     }
 }
 
 impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for StackGuardFlavor<F> {
     type Remainder = F::Remainder;
-    type PopError = Error;
-    type FinalizeError = F::FinalizeError;
+    type Source = F::Source;
 
     #[inline(always)]
     fn pop(&mut self) -> postcard::Result<u8> {
-        if self.floor.is_reached() {
-            Err(Error::UnexpectedEnd)
-        } else {
-            self.storage.pop().or(Err(Error::UnexpectedEnd))
-        }
+        if self.floor.is_reached() { Err(Error::DeserializeUnexpectedEnd) } else { self.storage.pop() }
     }
 
     #[inline(always)]
@@ -221,14 +214,10 @@ impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for StackGuardFlav
 
     #[inline(always)]
     fn try_take_n(&mut self, count: usize) -> postcard::Result<&'de [u8]> {
-        if self.floor.is_reached() {
-            Err(Error::UnexpectedEnd)
-        } else {
-            self.storage.try_take_n(count).or(Err(Error::UnexpectedEnd))
-        }
+        if self.floor.is_reached() { Err(Error::DeserializeUnexpectedEnd) } else { self.storage.try_take_n(count) }
     }
 
-    fn finalize(self) -> Result<F::Remainder, F::FinalizeError> {
+    fn finalize(self) -> postcard::Result<F::Remainder> {
         self.storage.finalize()
     }
 }
@@ -266,7 +255,7 @@ pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> postcard::Result<Vec<u
 
 /// Writes the encoding of `value` to `out`.
 pub(crate) fn to_io<T: Serialize + ?Sized>(value: &T, out: impl Write) -> postcard::Result<()> {
-    postcard::serialize_with_flavor(value, StackGuardFlavor::new(postcard::WriteFlavor(out)))
+    postcard::serialize_with_flavor(value, StackGuardFlavor::new(ser_flavors::io::WriteFlavor::new(out))).map(drop)
 }
 
 /// The value that `bytes` encode.
@@ -275,7 +264,7 @@ pub(crate) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<
         return postcard::from_bytes(bytes);
     }
     let mut deserializer = postcard::Deserializer::from_flavor(StackGuardFlavor::new(de_flavors::Slice::new(bytes)));
-    Ok(T::deserialize(&mut deserializer)?)
+    T::deserialize(&mut deserializer)
 }
 
 #[cfg(test)]

@@ -3,11 +3,8 @@
 //! Postcard emits each varint as a slice of a few bytes, and its own writers call `memcpy` for each. This writer
 //! produces the same bytes without that call.
 
-use std::convert::Infallible;
-
+use postcard::ser_flavors::Flavor;
 use serde::Serialize;
-use starling_codec::postcard;
-use starling_codec::postcard::ser_flavors::Flavor;
 
 /// The initial buffer capacity in bytes.
 const INITIAL_CAPACITY: usize = 16;
@@ -30,11 +27,9 @@ pub(crate) struct AppendFlavor<'a>(pub(crate) &'a mut Vec<u8>);
 
 impl Flavor for AppendFlavor<'_> {
     type Output = ();
-    type PushError = Infallible;
-    type FinalizeError = Infallible;
 
     #[inline(always)]
-    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
         if data.len() <= VARINT_BYTES_MAX {
             data.iter().for_each(|byte| self.0.push(*byte));
         } else {
@@ -44,12 +39,12 @@ impl Flavor for AppendFlavor<'_> {
     }
 
     #[inline(always)]
-    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
+    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
         self.0.push(data);
         Ok(())
     }
 
-    fn finalize(self) -> Result<(), Infallible> {
+    fn finalize(self) -> postcard::Result<()> {
         Ok(())
     }
 }
@@ -62,6 +57,6 @@ mod tests {
     fn the_encoding_matches_postcard() {
         let numbers: Vec<u64> = (0..64).map(|bits| (1 << bits) + bits).collect();
         let message = (numbers, ["", "short", "longer than any number"], Some(true));
-        assert_eq!(to_vec(&message), postcard::to_vec(&message));
+        assert_eq!(to_vec(&message), postcard::to_stdvec(&message));
     }
 }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
-use starling_codec::postcard;
 
 use crate::size;
 use crate::value::{self, Buffer, CodecError, Data, Encoded, Value};
@@ -399,7 +398,7 @@ mod tests {
 
     #[test]
     fn outside_of_an_encoding_parts_are_plain_bytes() {
-        let bytes = postcard::to_vec(&chunks()).unwrap();
+        let bytes = postcard::to_stdvec(&chunks()).unwrap();
         let decoded: Parts = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(*decoded.get::<Chunk>(3).unwrap().unwrap(), chunk(3));
     }

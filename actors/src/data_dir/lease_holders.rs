@@ -3,7 +3,6 @@
 use std::io;
 use std::path::Path;
 
-use starling_codec::postcard;
 use starling_core::ids::{NodeId, Term};
 use starling_runtime::whole_file;
 
@@ -12,7 +11,7 @@ const LEASE_HOLDERS_FILE: &str = "lease-holders";
 
 /// Records the nodes that had names at the end of a term.
 pub(crate) fn write(directory: &Path, term: Term, nodes: &[NodeId]) -> io::Result<()> {
-    let content = postcard::to_vec(&(term, nodes)).map_err(io::Error::other)?;
+    let content = postcard::to_stdvec(&(term, nodes)).map_err(io::Error::other)?;
     whole_file::write_private(&directory.join(LEASE_HOLDERS_FILE), &content)
 }
 

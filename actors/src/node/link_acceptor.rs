@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_client::{NodeClient, PythonHandler, SecretRef};
-use starling_codec::postcard;
 use starling_core::directory::LISTED_MAX;
 use starling_core::ids::{JobId, TaskId};
 use starling_remote::Actors;

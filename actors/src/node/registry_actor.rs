@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::{NodeId, TaskId, Term};
 use starling_core::registry::{Delta, Digest, Holding, Registry};
 use starling_runtime::inbox::Inbox;
@@ -216,7 +215,7 @@ impl RegistryActor {
 
     fn send_gossip(&mut self, peer: PeerLink, messages: Vec<Gossip>) {
         let Some(Some(outbox)) = self.links.get(&peer) else { return };
-        let size = |message| postcard::serialized_size(message);
+        let size = |message| postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default());
         let bytes: usize = messages.iter().map(|message| size(message).unwrap_or(0)).sum();
         self.locations.bytes_sent.fetch_add(bytes as u64, Relaxed);
         if outbox.send(messages).is_err() {

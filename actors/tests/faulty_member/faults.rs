@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use starling_codec::postcard;
 use starling_core::ids::{JobId, NodeId, TaskId, Term};
 use starling_core::protocol::ClientMessage;
 use starling_core::wire::FromClient;

@@ -88,14 +88,12 @@ impl<'de> Deserialize<'de> for Json {
 
 #[cfg(test)]
 mod tests {
-    use starling_codec::postcard;
-
     use super::*;
 
     #[test]
     fn a_json_value_travels_as_text_and_is_itself_in_json() {
         let json = Json(serde_json::json!({"a": [1, null, "é"], "b": {"c": 1.5}}));
-        let bytes = postcard::to_vec(&(json.clone(), 7)).unwrap();
+        let bytes = postcard::to_stdvec(&(json.clone(), 7)).unwrap();
         assert_eq!(postcard::from_bytes::<(Json, i32)>(&bytes).unwrap(), (json.clone(), 7));
         let text = serde_json::to_string(&json).unwrap();
         assert_eq!(text, r#"{"a":[1,null,"é"],"b":{"c":1.5}}"#);
@@ -104,7 +102,7 @@ mod tests {
 
     #[test]
     fn equal_values_have_equal_encodings_whatever_the_order_of_their_fields() {
-        let encoded = |text: &str| postcard::to_vec(&serde_json::from_str::<Json>(text).unwrap()).unwrap();
+        let encoded = |text: &str| postcard::to_stdvec(&serde_json::from_str::<Json>(text).unwrap()).unwrap();
         assert_eq!(encoded(r#"{"b": 2, "a": 1}"#), encoded(r#"{"a":1,"b":2}"#));
     }
 }

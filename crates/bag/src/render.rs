@@ -3,7 +3,6 @@
 use std::io::Write;
 
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::failure::FailureCause;
 use starling_runtime::task::items::{BlockBuilder, Buckets, Content, RawSink, Record, Row, Stop, decode};
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use starling_codec::postcard;
 use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, KindId, NodeId, Term};
 use starling_core::protocol::{ClientMessage, ClientReply, V16};

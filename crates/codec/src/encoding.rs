@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::postcard;
-use crate::postcard::ser_flavors::Size;
+use postcard::ser_flavors::{ExtendFlavor, Size};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::check::{Check, DEPTH_MAX, Place, WrittenVariant};
+use crate::check::{Check, DEPTH_MAX, MISMATCH, Place, WrittenVariant};
 use crate::form::{Form, Naming, layout_trailer};
 use crate::round_trip::ReaderType;
 use crate::schema::Schema;
@@ -72,7 +71,7 @@ pub fn append<T: Serialize + DeserializeOwned>(
         bytes.extend(named);
         return Ok(());
     }
-    let write = |check: &mut Check| check.write(value, &mut *bytes);
+    let write = |check: &mut Check| check.write(value, ExtendFlavor::new(Appender(bytes))).map(drop);
     let written = try_by_position::<T, _>(value, Place::Alone, write);
     if written == Ok(Some(())) && Form::of(&bytes[start..]).naming().is_none() {
         // A reader that expects names may have other fields.
@@ -107,6 +106,15 @@ pub fn encode_with_layout<T: Serialize + DeserializeOwned>(
     Ok(bytes)
 }
 
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl Extend<u8> for Appender<'_> {
+    #[inline]
+    fn extend<I: IntoIterator<Item = u8>>(&mut self, bytes: I) {
+        self.0.extend(bytes);
+    }
+}
+
 /// Lets `write` [write](Check::write) `value` as postcard. `None` if a `T` would not be read from that as it was sent.
 #[inline]
 pub fn try_by_position<T: Serialize + DeserializeOwned, R>(
@@ -122,7 +130,7 @@ pub fn try_by_position<T: Serialize + DeserializeOwned, R>(
             let decode = |bytes: &[u8]| Some(Box::new(postcard::from_bytes::<T>(bytes).ok()?) as Decoded<'_>);
             Ok(arrive_as_themselves(schema, value, place, &check.doubtful_variants, &decode).then_some(written))
         }
-        Err(postcard::Error::Mismatch | postcard::Error::UnknownLength) => Ok(None),
+        Err(MISMATCH | postcard::Error::SerializeSeqLengthUnknown) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -142,7 +150,7 @@ fn arrive_as_themselves<'a>(
     if variants.iter().all(is_verified) {
         return true;
     }
-    let bytes = Check::new(schema, place, DEPTH_MAX).write(value, Vec::new());
+    let bytes = Check::new(schema, place, DEPTH_MAX).write(value, ExtendFlavor::new(Vec::new()));
     let Some(arrived) = bytes.ok().and_then(|bytes| decode(&bytes)) else { return true };
     let mut check = Check::new(schema, place, DEPTH_MAX);
     // A hash table may come back in another order.

@@ -8,7 +8,6 @@ use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::postcard;
 use crate::schema::Node;
 
 /// The largest number of types that one comparison looks at. It finds no conflict beyond them.
@@ -128,7 +127,7 @@ impl Layout {
 
     pub(crate) fn encode(&self) -> postcard::Result<Vec<u8>> {
         let subkinds = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.subkind?)));
-        postcard::to_vec(&(self, Vec::from_iter(subkinds)))
+        postcard::to_stdvec(&(self, Vec::from_iter(subkinds)))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> postcard::Result<Layout> {
@@ -136,7 +135,7 @@ impl Layout {
         layout.is_exact = !rest.is_empty();
         if layout.is_exact {
             for (index, subkind) in postcard::from_bytes::<Vec<(usize, Subkind)>>(rest)? {
-                layout.nodes.get_mut(index).ok_or(postcard::Error::Malformed)?.subkind = Some(subkind);
+                layout.nodes.get_mut(index).ok_or(postcard::Error::DeserializeBadEncoding)?.subkind = Some(subkind);
             }
         }
         Ok(layout)

@@ -5,7 +5,7 @@
 //!
 //! - `probe`, `schema`: what a type's `Deserialize` expects. `layout`: the schema as it travels, and its comparison.
 //! - `check`: a serializer that follows the schema. `encoding`: the choice between the two encodings.
-//! - `form`: how bytes tell their encoding. `postcard`: encoding by position, without any check.
+//! - `form`: how bytes tell their encoding.
 //! - `cbor`, `unknown_fields`: encoding by name, which entities always use. `round_trip`: its check by decoding.
 //! - `field_model`: which fields of a message a type reads. `default_fields`: which of them a receiver may ignore.
 //! - `message_digest`: compares two messages. `cbor_reader`: steps through CBOR without decoding it.
@@ -19,7 +19,6 @@ mod field_model;
 mod form;
 mod layout;
 mod message_digest;
-pub mod postcard;
 pub mod probe;
 mod round_trip;
 mod schema;

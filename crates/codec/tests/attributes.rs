@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_codec::{Check, EncodeError, Form, Names, Place, append, decode, postcard, try_by_position};
+use starling_codec::{Check, EncodeError, Form, Names, Place, append, decode, try_by_position};
 
 const SEEDS: u64 = 3_000;
 
@@ -165,13 +165,13 @@ fn encode<T: Serialize + DeserializeOwned>(value: &T, names: Names) -> Result<Ve
 
 fn assert_keeps_its_bytes<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
     let bytes = encode(value, Names::Never).unwrap();
-    assert_eq!(bytes, postcard::to_vec(value).unwrap());
+    assert_eq!(bytes, postcard::to_stdvec(value).unwrap());
     assert_eq!(&decode::<T>(&bytes).unwrap(), value);
 }
 
 /// The bytes of an item of a bag. `None` if it is refused.
 fn encode_item<T: Serialize + DeserializeOwned>(item: &T) -> Option<Vec<u8>> {
-    let write = |check: &mut Check| check.write(item, Vec::new());
+    let write = |check: &mut Check| check.write(item, postcard::ser_flavors::ExtendFlavor::new(Vec::new()));
     try_by_position::<T, _>(item, Place::Item, write).unwrap()
 }
 
@@ -185,7 +185,7 @@ fn each_value_arrives_and_keeps_its_bytes_if_postcard_carries_it() {
             assert_eq!(decode::<Tree>(&encode(&tree, names).unwrap()).as_ref(), Ok(&tree), "seed {seed}");
         }
         let expected =
-            if generator.needs_names { Err(EncodeError::NeedsNames) } else { Ok(postcard::to_vec(&tree).unwrap()) };
+            if generator.needs_names { Err(EncodeError::NeedsNames) } else { Ok(postcard::to_stdvec(&tree).unwrap()) };
         assert_eq!(encode(&tree, Names::Never), expected, "seed {seed}: {tree:?}");
         if let Some(Ok(item)) = encode_item(&tree).map(|bytes| postcard::from_bytes::<Tree>(&bytes)) {
             assert_eq!(item, tree, "seed {seed}");

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_codec::{DecodeError, Schema, decode, layout_trailer, postcard};
+use starling_codec::{DecodeError, Schema, decode, layout_trailer};
 
 macro_rules! types {
     ($($item:item)*) => { $(#[derive(Debug, Default, Serialize, Deserialize)] $item)* };
@@ -33,7 +33,7 @@ types! {
 }
 
 fn with_layout(value: &impl Serialize, layout: &[u8]) -> Vec<u8> {
-    let postcard = postcard::to_vec(value).unwrap();
+    let postcard = postcard::to_stdvec(value).unwrap();
     [postcard.clone(), layout_trailer(layout, postcard.len())].concat()
 }
 

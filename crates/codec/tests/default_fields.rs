@@ -12,8 +12,8 @@ use std::time::SystemTime;
 use ciborium::{Value, cbor};
 use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use starling_codec::DefaultFields;
 use starling_codec::cbor::{decode_refusing_unknown, encode};
-use starling_codec::{DefaultFields, postcard};
 
 macro_rules! types {
     ($($item:item)*) => { $(#[derive(Serialize, Deserialize)] $item)* };
@@ -48,7 +48,7 @@ fn refused<R: DeserializeOwned, S: Serialize + DeserializeOwned>(message: S) -> 
     struct Remote<T>(T);
 
     let encoded = encode(&message).unwrap();
-    let stored = postcard::to_vec(&DefaultFields::of::<S>(&encoded)).unwrap();
+    let stored = postcard::to_stdvec(&DefaultFields::of::<S>(&encoded)).unwrap();
     let defaults = postcard::from_bytes(&stored).unwrap();
     assert_eq!(decode_refusing_unknown::<Remote<S>>(&encoded, &defaults).err(), None);
     let error = decode_refusing_unknown::<R>(&encoded, &defaults).err()?;
@@ -196,10 +196,10 @@ fn the_size_does_not_grow_with_lists_maps_or_trees() {
 #[test]
 fn the_stored_form_is_stable() {
     types! { struct Stored { #[serde(default)] a: u8, b: Vec<Option<Inner>> } struct Inner { c: Option<u8> } }
-    assert_eq!(postcard::to_vec(&defaults_of(&new(1))).unwrap(), [0]);
+    assert_eq!(postcard::to_stdvec(&defaults_of(&new(1))).unwrap(), [0]);
     let defaults = defaults_of(&Stored { a: 0, b: vec![Some(Inner { c: None })] });
     let rules: [&[u8]; 5] = [&[4], &[0, 0, 1, b'a', 0], &[0, 0, 1, b'b', 2, 2], &[2, 3, 2, 3], &[3, 0, 1, b'c', 0]];
-    assert_eq!(postcard::to_vec(&defaults).unwrap(), rules.concat());
+    assert_eq!(postcard::to_stdvec(&defaults).unwrap(), rules.concat());
 }
 
 #[test]

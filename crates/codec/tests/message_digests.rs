@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use starling_codec::cbor::encode;
-use starling_codec::{DefaultFields, MessageDigest, postcard};
+use starling_codec::{DefaultFields, MessageDigest};
 
 macro_rules! types {
     ($($item:item)*) => { $(#[derive(PartialEq, Eq, Hash, Serialize, Deserialize)] $item)* };
@@ -84,6 +84,6 @@ fn the_stored_form_is_stable() {
     let hash = |canonical: &[u8]| Sha256::digest([b"\0\0\0\0\0\0\0\x03Pay", canonical].concat())[..16].to_vec();
     let all_fields = hash(b"\xbb\0\0\0\0\0\0\0\x02\x64note\xf6\x65cents\x05");
     let without_defaults = hash(b"\xbb\0\0\0\0\0\0\0\x01\x65cents\x05");
-    let stored = postcard::to_vec(&digest(Old { cents: 5, note: None })).unwrap();
+    let stored = postcard::to_stdvec(&digest(Old { cents: 5, note: None })).unwrap();
     assert_eq!(stored, [all_fields, without_defaults].concat());
 }

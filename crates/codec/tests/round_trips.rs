@@ -123,3 +123,18 @@ fn only_types_that_serde_buffers_make_a_round_trip() {
     assert_eq!(reads_of(&Origin { place: (Counted(1), serde_json::json!([1])) }), 0);
     assert_eq!(reads_of(&login(Counted(1))), 1);
 }
+
+#[test]
+fn a_text_whose_formatting_fails_is_refused_and_not_truncated() {
+    #[derive(Deserialize)]
+    struct Date(String);
+
+    impl Serialize for Date {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_str(&std::fmt::from_fn(|f| f.write_str(&self.0).and(Err(std::fmt::Error))))
+        }
+    }
+
+    let written = append(&Date("2027-".to_owned()), Names::IfNeeded, &mut Vec::new());
+    assert!(matches!(written, Err(EncodeError::Postcard(_))), "{written:?}");
+}

@@ -80,8 +80,6 @@ pub(crate) fn read_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + D
 
 #[cfg(test)]
 mod tests {
-    use starling_codec::postcard;
-
     use super::*;
     use crate::ids::KindId;
     use crate::protocol::{LedgerEntry, LedgerState};
@@ -109,7 +107,7 @@ mod tests {
         ledger.apply(LedgerEntry::Forget(set));
         ledger.apply(LedgerEntry::JobsBelow(JobId(40)));
         assert_eq!(ledger.kept.keys().collect::<Vec<_>>(), [&job]);
-        let bytes = postcard::to_vec(&ledger).unwrap();
+        let bytes = postcard::to_stdvec(&ledger).unwrap();
         assert_eq!(postcard::from_bytes::<LedgerState>(&bytes).unwrap(), ledger);
     }
 
@@ -142,14 +140,14 @@ mod tests {
     fn a_ledger_without_labels_is_read() {
         let ledger = ledger_of(vec![kept(KeptName::DataSet("a".to_owned()), "x")]);
         let Ledger { terms_after, jobs_below, kept, coordination, actors, .. } = &ledger;
-        let bytes = postcard::to_vec(&(terms_after, jobs_below, kept, coordination, actors)).unwrap();
+        let bytes = postcard::to_stdvec(&(terms_after, jobs_below, kept, coordination, actors)).unwrap();
         assert_eq!(postcard::from_bytes::<Ledger>(&bytes).unwrap(), ledger);
     }
 
     #[test]
     fn labels_round_trip() {
         let ledger = ledger_of(vec![kept(KeptName::DataSet("a".to_owned()), "x"), labels(7)]);
-        let bytes = postcard::to_vec(&ledger).unwrap();
+        let bytes = postcard::to_stdvec(&ledger).unwrap();
         assert_eq!(postcard::from_bytes::<Ledger>(&bytes).unwrap().labels.len(), 1);
     }
 }

@@ -4,8 +4,9 @@
 //! envelope and ignores one, so calls, posts and dead letters have the same layout in both protocols.
 
 use bytes::Bytes;
+use postcard::experimental::serialized_size;
 use serde::{Deserialize, Serialize};
-use starling_codec::{DefaultFields, MessageDigest, cbor, postcard};
+use starling_codec::{DefaultFields, MessageDigest, cbor};
 
 use crate::ids::{EntityId, MessageId};
 
@@ -73,10 +74,9 @@ impl Envelope {
     pub(crate) fn seal(&self, message: &[u8]) -> Bytes {
         const ENCODABLE: &str = "an envelope has only known lengths";
         // With spare capacity, the conversion to `Bytes` would allocate again.
-        let mut payload = Vec::with_capacity(message.len() + postcard::serialized_size(self).expect(ENCODABLE));
+        let mut payload = Vec::with_capacity(message.len() + serialized_size(self).expect(ENCODABLE));
         payload.extend_from_slice(message);
-        postcard::append(self, &mut payload).expect(ENCODABLE);
-        payload.into()
+        postcard::to_extend(self, payload).expect(ENCODABLE).into()
     }
 
     /// Splits a payload into the message and its envelope.

@@ -13,7 +13,6 @@ use std::num::NonZeroU64;
 
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 
 use crate::idempotency::StoredKey;
 use crate::ids::{EntityId, Epoch, MessageId};
@@ -135,7 +134,7 @@ impl MailChange {
 }
 
 pub(crate) fn encode_row<T: Serialize>(value: &T) -> Option<Bytes> {
-    Some(postcard::to_vec(value).expect("a row has only known lengths").into())
+    Some(postcard::to_stdvec(value).expect("a row has only known lengths").into())
 }
 
 /// The key of a post. Ids increase in the order of their commits.

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::{Sink, SinkExt};
 use parking_lot::Mutex;
 use serde::Serialize;
-use starling_codec::postcard;
 use tokio::sync::Notify;
 
 /// The size above which the next item starts another frame.
@@ -35,7 +34,7 @@ impl OutboxState {
     fn append<T: Serialize>(&mut self, item: &T) -> bool {
         let mut frame = self.frames.pop_back_if(|frame| frame.len() < FRAME_BYTES).unwrap_or_default();
         let start = frame.len();
-        let is_encoded = postcard::append(item, &mut frame).is_ok();
+        let is_encoded = postcard::to_io(item, &mut frame).is_ok();
         self.bytes += frame.len() - start;
         self.frames.push_back(frame);
         is_encoded

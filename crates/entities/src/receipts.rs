@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 
 use crate::error::EntityError;
 use crate::ids::MessageId;
@@ -121,7 +120,7 @@ impl SenderReceipts {
 pub(crate) fn size_of_outcome(outcome: &Outcome) -> usize {
     16 + match outcome {
         Ok(answer) => answer.len(),
-        Err(error) => postcard::serialized_size(error).unwrap_or(0),
+        Err(error) => postcard::experimental::serialized_size(error).unwrap_or(0),
     }
 }
 

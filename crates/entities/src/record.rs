@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
-use starling_codec::{UnknownFields, postcard};
+use starling_codec::UnknownFields;
 
 use crate::clock::TOLERANCE_MS;
 use crate::ids::{EntityId, MessageId};

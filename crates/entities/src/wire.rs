@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::protocol::{EntityLoad, W3cContext};
 

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Term, WorkerId};
 use starling_core::protocol::{BuildInfo, V16};
@@ -257,5 +256,5 @@ pub enum LinkRefusal {
 
 /// Encodes a message as a frame of its own.
 pub fn encode_one<M: Serialize>(message: &M) -> Result<Bytes, postcard::Error> {
-    postcard::to_vec(message).map(Bytes::from)
+    postcard::to_stdvec(message).map(Bytes::from)
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use starling_codec::postcard;
 use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{DownReason, Link, Member, Mesh, MeshError, Role};
 use tokio::sync::watch;

@@ -4,7 +4,6 @@ use std::marker::PhantomData;
 
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
-use starling_codec::postcard;
 use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{Budget, LinkReceiver, Offence};
 

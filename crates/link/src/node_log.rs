@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 use starling_runtime::unix_time;

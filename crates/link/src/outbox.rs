@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
-use starling_codec::postcard;
 use starling_core::ids::Term;
 use starling_runtime::mesh::LinkSender;
 use starling_runtime::message::append;

@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::{
     AccessReport, Budget, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError, Offence, Role,

@@ -405,7 +405,7 @@ mod tests {
         assert_eq!(one, of("[ min : i64=4 ]\n|n: & i64|   *n>min".parse().unwrap()));
         assert_ne!(one, of(quote!([min: i64 = 3] |n: &i64| *n >= min)));
         for (one, other) in [
-            ("|s: &str| s.split(' ').count()", "|s: &str| s.split('\t').count()"),
+            ("|s: &str| s.split(' ').count()", r"|s: &str| s.split('\t').count()"),
             (r#"|s: &str| s.split("a b").count()"#, r#"|s: &str| s.split("ab").count()"#),
             (r#"|s: &str| format!("{s} ")"#, r#"|s: &str| format!("{s}")"#),
             ("|a: bool| a & &b()", "|a: bool| a && b()"),

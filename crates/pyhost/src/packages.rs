@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 use starling_client::PythonHandler;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use starling_client::{CurrentNode, PythonHandler};
-use starling_codec::postcard;
 use starling_core::failure::FailureCause;
 use starling_core::ids::{JobId, TaskId};
 use starling_runtime::task::inventory;
@@ -74,7 +73,7 @@ pub(crate) enum Request {
 impl Request {
     pub(crate) fn encode(&self) -> Bytes {
         // Every request can be encoded.
-        postcard::to_vec(self).unwrap_or_default().into()
+        postcard::to_stdvec(self).unwrap_or_default().into()
     }
 }
 
@@ -108,7 +107,7 @@ fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
             Err(error) => failed(format!("the worker cannot read the request: {error}")),
         };
         // Every answer can be encoded.
-        postcard::to_vec(&answer).unwrap_or_default().into()
+        postcard::to_stdvec(&answer).unwrap_or_default().into()
     })
 }
 

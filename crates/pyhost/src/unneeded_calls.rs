@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use starling_client::{Cluster, PythonHandler};
-use starling_codec::postcard;
 use starling_core::ids::{JobId, NodeId, TaskId};
 use starling_link::question::protocol_of;
 

@@ -3,7 +3,6 @@
 use std::io::Cursor;
 
 use bytes::Bytes;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::protocol::LedgerState;
 use tokio::time::Instant;

@@ -8,7 +8,6 @@ use std::io::{self, Read, Seek, Write};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::protocol::{LedgerState, V16};
 use starling_core::wire::PROTOCOL_VERSION;
 
@@ -47,7 +46,7 @@ pub fn lineage_row(lineage: [u8; 4]) -> TableWrite {
 
 /// The parts that end a backup: the chunks of the ledger, and [`BackupPart::End`].
 pub fn final_parts(ledger: &LedgerState) -> Vec<BackupPart> {
-    let encoded = Bytes::from(postcard::to_vec(ledger).expect("a ledger has only known lengths"));
+    let encoded = Bytes::from(postcard::to_stdvec(ledger).expect("a ledger has only known lengths"));
     let chunks = encoded.chunks(LEDGER_CHUNK_BYTES).map(|chunk| BackupPart::Ledger(encoded.slice_ref(chunk)));
     chunks.chain([BackupPart::End]).collect()
 }
@@ -105,7 +104,7 @@ impl<W: Write + Seek> BackupWriter<W> {
     }
 
     fn write(&mut self, part: &BackupPart) -> io::Result<()> {
-        let encoded = postcard::to_vec(part).map_err(io::Error::other)?;
+        let encoded = postcard::to_stdvec(part).map_err(io::Error::other)?;
         let length = u32::try_from(encoded.len()).map_err(io::Error::other)?;
         self.checksum.update(&encoded);
         let header = [length, self.checksum.clone().finalize()].map(u32::to_le_bytes);

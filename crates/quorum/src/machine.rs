@@ -6,7 +6,6 @@ use std::sync::Arc;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use parking_lot::{Mutex, MutexGuard};
-use starling_codec::postcard;
 use starling_core::protocol::{LedgerEntry, LedgerState};
 use tokio::sync::watch;
 
@@ -133,7 +132,7 @@ impl RaftSnapshotBuilder<Types> for LedgerStateMachine {
         if let Some((table, last)) = self.table.as_ref().zip(state.last).filter(|_| state.ledger.has_table()) {
             table.flush(last.index, &self.store).await.map_err(|error| storage_error(&error))?;
         }
-        let bytes = Arc::new(postcard::to_vec(&*state.ledger).map_err(|error| storage_error(&error))?);
+        let bytes = Arc::new(postcard::to_stdvec(&*state.ledger).map_err(|error| storage_error(&error))?);
         let meta = SnapshotMeta {
             last_log_id: state.last,
             snapshot_id: format!("{}-{}", state.last.map_or(0, |id| id.leader_id.term), state.count()),

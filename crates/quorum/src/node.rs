@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::error::{ClientWriteError, RaftError};
 use parking_lot::{Mutex, RwLock};
-use starling_codec::postcard;
 use starling_core::election::Rank;
 use starling_core::ids::{NodeId, Term};
 use starling_core::ledger::ENTRY_BYTES_MAX;
@@ -236,7 +235,7 @@ impl Quorum {
 
     async fn commit_entry(&self, entry: LedgerEntry) -> Result<(), ProposeError> {
         let shared = self.shared();
-        let bytes = postcard::serialized_size(&entry).unwrap_or(usize::MAX);
+        let bytes = postcard::experimental::serialized_size(&entry).unwrap_or(usize::MAX);
         if bytes > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes });
         }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::protocol::{V11, V15};
 use starling_core::wire::PROTOCOL_VERSION;
@@ -143,7 +142,7 @@ pub(crate) fn encode_request(
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
-    let bytes = postcard::to_vec(value).ok()?;
+    let bytes = postcard::to_stdvec(value).ok()?;
     (bytes.len() <= REQUEST_BYTES_MAX).then(|| Bytes::from(bytes))
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use actix::{Actor, Context, Handler, Message};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::TaskId;
 use starling_runtime::mesh::{BlockStore, Link, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Role};
 use starling_runtime::value::Encoded;
@@ -135,7 +134,7 @@ async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnecte
     let (other, _sender_actors) = node(Some(&mesh)).await;
     let addr = host_actors.register("echo", Echo.start()).await.unwrap();
     let hosted = host_actors.named("echo").unwrap();
-    let item = |item: &ToHost<'_>| postcard::to_vec(item).unwrap();
+    let item = |item: &ToHost<'_>| postcard::to_stdvec(item).unwrap();
     let preamble = [
         item(&ToHost::Define { name: Ping::DEF.name, version: 2, schema: Ping::DEF.schema }),
         item(&ToHost::Bind { actor: hosted.id }),

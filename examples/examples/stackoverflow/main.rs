@@ -29,7 +29,7 @@ use starling::stackexchange::{GenerateOptions, Report, ReportOptions, cached_pos
 use starling::{Cluster, ConnectOptions};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: starling::MiMalloc = starling::MiMalloc;
 
 /// Reports on Stack Overflow posts: by type, tags, months, answerers, and the time to the accepted answer.
 #[derive(Parser)]

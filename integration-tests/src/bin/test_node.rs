@@ -2,7 +2,7 @@
 
 /// The allocator that `node` uses, too.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: starling::MiMalloc = starling::MiMalloc;
 
 fn main() -> std::process::ExitCode {
     starling_integration_tests::link();

@@ -1,9 +1,11 @@
 //! The worker's memory monitor: samples memory use, triggers spilling, and pauses and resumes the worker.
 //!
 //! `limits` detects the memory limit, `address_space` keeps the process within `ulimit`, and `task_processes` accounts
-//! for the subprocesses that run tasks.
+//! for the subprocesses that run tasks. `allocator` makes mimalloc return memory in time.
 
 mod address_space;
+#[cfg(feature = "mimalloc")]
+mod allocator;
 mod limits;
 mod task_processes;
 
@@ -141,6 +143,8 @@ fn excess_bytes(Thresholds { target, spill, .. }: Thresholds, process: u64, mana
 /// as the future is polled. Calls `report` immediately when the worker must pause or resume, and about once a second if
 /// the metrics have changed.
 pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(WorkerStatus) + Send) {
+    #[cfg(feature = "mimalloc")]
+    allocator::return_memory_promptly();
     let mut pressure = store.thresholds().map(MemoryPressure::new);
     let counts_process = counts_process && pressure.is_some();
     let address_space = store.address_space();

@@ -24,7 +24,6 @@ use std::time::{Instant, SystemTime};
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_membership::Process;
@@ -267,7 +266,7 @@ impl Transcript<'_> {
     async fn prove(&self, io: &mut (impl AsyncWrite + Unpin), prover: Prover) -> io::Result<()> {
         let proof =
             Proof { grant: self.keyring.credentials().grant, signature: self.keyring.sign(&self.statement(prover)) };
-        let body = postcard::to_vec(&(proof, self.process)).map_err(io::Error::other)?;
+        let body = postcard::to_stdvec(&(proof, self.process)).map_err(io::Error::other)?;
         let length = u8::try_from(body.len()).map_err(io::Error::other)?;
         write_message(io, PROOF, &[&[length], body.as_slice()].concat()).await
     }

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-use starling_codec::postcard;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::*;
@@ -144,7 +143,7 @@ async fn a_listener_sends_no_proof_to_an_unauthenticated_dialer() {
     let hello = AdmissionHello { version: PROTOCOL_PREVIOUS, plane: Plane::Control, has_secret: true, nonce: [7; 32] };
     write_hello(&mut dialer_io, &hello).await.unwrap();
     let signature = Keyring::new(Some(ClusterSecret::generate())).sign(b"another statement");
-    let proof = postcard::to_vec(&Proof { grant: None, signature }).unwrap();
+    let proof = postcard::to_stdvec(&Proof { grant: None, signature }).unwrap();
     write_message(&mut dialer_io, PROOF, &[&[proof.len() as u8], proof.as_slice()].concat()).await.unwrap();
     let mut received = Vec::new();
     dialer_io.read_to_end(&mut received).await.unwrap();

@@ -13,7 +13,6 @@ use futures::io::BufReader;
 use futures::{AsyncBufRead, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::TaskId;
 
 use crate::message;

@@ -12,7 +12,6 @@ use futures::io::{AsyncWriteExt, BufReader, copy_buf};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::protocol::V16;
 
@@ -259,7 +258,7 @@ async fn answer(stream: &mut CountedStream, answer: u8) -> io::Result<()> {
 }
 
 pub(super) async fn write_header(stream: &mut (impl AsyncWrite + Unpin), header: &impl Serialize) -> io::Result<()> {
-    let body = postcard::to_vec(header).map_err(io::Error::other)?;
+    let body = postcard::to_stdvec(header).map_err(io::Error::other)?;
     let length = u8::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_all(&[length]).await?;
     stream.write_all(&body).await?;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_membership::Message;
 
@@ -65,7 +64,7 @@ pub(crate) enum TicketInvalidation {
 impl PeerMsg {
     pub(crate) fn encode(&self) -> Bytes {
         // Encoding cannot fail. If it did, the peer would reject the empty frame.
-        postcard::to_vec(self).map_or_else(|_| Bytes::new(), Bytes::from)
+        postcard::to_stdvec(self).map_or_else(|_| Bytes::new(), Bytes::from)
     }
 
     pub(crate) fn decode(frame: &[u8]) -> Result<PeerMsg, postcard::Error> {

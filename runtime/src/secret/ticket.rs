@@ -21,7 +21,6 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use libp2p::Multiaddr;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 
 use super::ClusterSecret;
 use super::authority::{Authority, PublicKey, Signature, Signer};
@@ -188,7 +187,7 @@ impl Ticket {
 
     /// The ticket as a line of text.
     pub fn to_text(&self) -> String {
-        let bytes = postcard::to_vec(&self.credential).expect("a credential has only numbers");
+        let bytes = postcard::to_stdvec(&self.credential).expect("a credential has only numbers");
         let addrs: Vec<_> = self.addrs.iter().filter_map(host_and_port).collect();
         format!("{SCHEME}{}:{}@{}", self.role(), URL_SAFE_NO_PAD.encode(bytes), addrs.join(","))
     }

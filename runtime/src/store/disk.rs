@@ -24,7 +24,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use crc32fast::Hasher;
 use parking_lot::Mutex;
-use starling_codec::postcard;
 
 use super::part_index::PartIndex;
 use super::split_file::{SplitFile, extent_bytes};
@@ -415,7 +414,7 @@ impl SpillWriter {
             sections.push((buffer.len() as u64, self.take_checksum()));
         }
         let index = if let Value::Encoded(encoded) = value { PartIndex::new(&encoded.head, &sections) } else { None };
-        let sections = postcard::to_vec(&sections).map_err(io::Error::other)?;
+        let sections = postcard::to_stdvec(&sections).map_err(io::Error::other)?;
         self.add(&sections)?;
         self.add(&(sections.len() as u32).to_le_bytes())?;
         let checksum = self.take_checksum();

@@ -3,7 +3,6 @@
 //! It takes 16 bytes per part, and about 8 per buffer.
 
 use bytes::Bytes;
-use starling_codec::postcard;
 
 use super::disk::BlockSection;
 use crate::parts::{PartsLayout, encode_only};
@@ -37,7 +36,7 @@ impl PartIndex {
             let is_contiguous = [part_head].into_iter().chain(buffers).map(|it| it as usize).eq(numbers.clone());
             let table = sections.get(numbers.start + 1..numbers.end + 1).filter(|_| is_contiguous)?;
             entries.push(PartEntry { number, table_start: tables.len().try_into().ok()?, offset });
-            postcard::append(table, &mut tables).ok()?;
+            tables = postcard::to_extend(table, tables).ok()?;
             offset += table.iter().map(|section| section.0).sum::<u64>();
             next_buffer = numbers.end;
         }

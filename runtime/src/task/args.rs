@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::failure::FailureCause;
 use starling_core::ids::{JobId, TaskId};
 

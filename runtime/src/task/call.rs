@@ -7,7 +7,6 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_codec::postcard;
 use starling_core::allocation::CORES;
 use starling_core::failure::FailureCause;
 use starling_core::ids::KindId;

@@ -11,12 +11,17 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_codec::{
     AnyValue, Check, DecodeError, EncodeError, Form, Names, Place, ReaderType, Schema, encode_by_name,
-    encode_list_by_name, layout_trailer, postcard, try_by_position,
+    encode_list_by_name, layout_trailer, try_by_position,
 };
 
 use super::{BufferMode, BufferModeGuard, CodecError, Data, Encoded, LiveValue};
 use crate::deep;
 use crate::size::Refused;
+
+/// [`CodecError::Decode`] has only an error of postcard. These two, which postcard's decoder never returns, stand for
+/// the other causes.
+const CONFLICT: postcard::Error = postcard::Error::DeserializeBadEncoding;
+const NAMES_DIFFER: postcard::Error = postcard::Error::DeserializeBadCrc;
 
 impl Encoded {
     /// Encodes `value` so that it arrives as a `T`, or is refused.
@@ -108,7 +113,7 @@ pub(super) fn write<T: Data>(value: &T, out: &mut dyn Write) -> Result<Vec<Bytes
             (Vec::new(), Some(head.map_err(|error| encode_error(error, type_name))?))
         }
     };
-    let write_error = |_| CodecError::Encode { type_name, source: postcard::Error::Output };
+    let write_error = |_| CodecError::Encode { type_name, source: postcard::Error::SerializeBufferFull };
     out.write_all(&rest.unwrap_or_default()).map_err(write_error)?;
     Ok(buffers)
 }
@@ -147,7 +152,7 @@ pub(crate) struct ListEncoder {
 impl ListEncoder {
     pub(crate) fn new(length: usize) -> postcard::Result<ListEncoder> {
         Ok(ListEncoder {
-            head: postcard::to_vec(&length)?,
+            head: postcard::to_stdvec(&length)?,
             buffers: Vec::new(),
             checked: Vec::new(),
             needs_names: false,
@@ -196,10 +201,21 @@ pub(crate) fn encode_error(error: EncodeError, type_name: &'static str) -> Codec
 pub(super) fn cause_of(error: DecodeError, type_name: &str) -> postcard::Error {
     match error {
         DecodeError::Postcard(error) => error,
-        DecodeError::Conflict(_) => postcard::Error::Conflict,
+        DecodeError::Conflict(_) => CONFLICT,
         DecodeError::ByName(reason) => {
             tracing::warn!(type_name, ?reason, "a value that is encoded by name cannot be decoded");
-            postcard::Error::NamesDiffer
+            NAMES_DIFFER
         }
+    }
+}
+
+pub(super) fn describe_cause(cause: &postcard::Error) -> String {
+    match *cause {
+        CONFLICT => "they were written as another type, or with other fields or variants, or with those in another \
+                     order, which the log names: use the same type in both programs, and give a renamed variant a \
+                     `#[serde(alias)]`"
+            .to_owned(),
+        NAMES_DIFFER => "its fields or variants do not fit those that were written, which the log names".to_owned(),
+        _ => cause.to_string(),
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use starling_codec::{AnyValue, Form, ReaderType, postcard};
+use starling_codec::{AnyValue, Form, ReaderType};
 
 pub use self::output_type::{OutputType, TaskOutput};
 use crate::deep::{self, TooDeep};
@@ -54,7 +54,7 @@ pub enum CodecError {
         source: Refused,
     },
     /// The bytes are not an encoding of the type, or they were written as another type.
-    #[error("{nbytes} bytes are not an encoding of {type_name}: {source}")]
+    #[error("{nbytes} bytes are not an encoding of {type_name}: {}", checked::describe_cause(source))]
     Decode {
         /// The Rust type.
         type_name: &'static str,
@@ -519,7 +519,7 @@ mod tests {
 
     #[test]
     fn a_buffer_outside_of_an_encoding_is_plain_bytes() {
-        let bytes = postcard::to_vec(&chunk()).unwrap();
+        let bytes = postcard::to_stdvec(&chunk()).unwrap();
         assert_eq!(postcard::from_bytes::<Chunk>(&bytes).unwrap(), chunk());
     }
 

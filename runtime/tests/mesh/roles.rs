@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_membership::{Ident, MemberKind, Message, Profile, Report, State};
 use starling_runtime::mesh::{MemberInfo, Multiaddr, Role, parse_addr};
@@ -57,7 +56,7 @@ async fn announce(sender: &Node, receiver: &Node, members: &[(NodeId, Role, Opti
         Report { ident, version: 0, state: State::Alive }
     });
     // Gossip is the first kind of message.
-    let frame = postcard::to_vec(&(0_u8, Message::News(reports.collect()))).unwrap();
+    let frame = postcard::to_stdvec(&(0_u8, Message::News(reports.collect()))).unwrap();
     while sender.mesh.send_raw_gossip(receiver.id(), frame.clone().into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -8,7 +8,6 @@ use starling::mesh::parse_addr;
 use starling::{
     Cluster, ClusterSecret, Ended, Node, NodeConfig, NodeRole, RegisterError, RemoteAddr, RemoteError, RemoteMessage,
 };
-use starling_codec::postcard;
 use tokio::time::timeout;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,7 +121,6 @@ impl Handler<Bytes> for Counter {
 
 /// The message `Add` with the definition of another program.
 mod other {
-
     use super::*;
 
     pub(super) struct Old;
@@ -324,7 +322,7 @@ async fn send_errors_name_their_cause() {
     let expired = counter.send(Never).deadline(Duration::from_millis(20)).await.unwrap_err();
     assert!(matches!(expired, RemoteError::Deadline { .. }), "{expired}");
     // An address without a node.
-    let bytes = postcard::to_vec(&counter).unwrap();
+    let bytes = postcard::to_stdvec(&counter).unwrap();
     let unbound: RemoteAddr<Counter> = postcard::from_bytes(&bytes).unwrap();
     assert_eq!(unbound.send(Add(1)).await, Err(RemoteError::NotBound));
     let bound = postcard::from_bytes::<RemoteAddr<Counter>>(&bytes).unwrap().bind(peer.actors());

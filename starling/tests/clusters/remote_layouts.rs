@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, Context, Handler, Message, MessageResult};
 use starling::{Node, RemoteAddr, RemoteError, RemoteMessage};
-use starling_codec::postcard;
 use starling_remote::MessageDef;
 
 use crate::remote_delivery::two_nodes;
@@ -39,7 +38,7 @@ macro_rules! is_accepted {
         is_accepted!(@actor Expected, $expected);
         let (host, peer): &(Node, Node) = $nodes;
         let addr = host.actors().join_group("stores", Expected.start()).unwrap();
-        let addr: RemoteAddr<Sent> = peer.actors().decode(&postcard::to_vec(&addr).unwrap()).unwrap();
+        let addr: RemoteAddr<Sent> = peer.actors().decode(&postcard::to_stdvec(&addr).unwrap()).unwrap();
         let message: $sent = Put($value, std::marker::PhantomData);
         match addr.send(message).await {
             Ok(_) => true,
@@ -214,7 +213,7 @@ macro_rules! echo {
         echo!(@actor Expected, $expected);
         let (host, peer): &(Node, Node) = $nodes;
         let addr = host.actors().join_group("stores", Expected.start()).unwrap();
-        let addr: RemoteAddr<Sent> = peer.actors().decode(&postcard::to_vec(&addr).unwrap()).unwrap();
+        let addr: RemoteAddr<Sent> = peer.actors().decode(&postcard::to_stdvec(&addr).unwrap()).unwrap();
         addr.send($sent { $($fields)* }).await
     }};
     (@actor $actor:ident, $message:ident) => {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use starling_codec::postcard;
 use starling_core::ids::{NodeId, Term};
 use starling_core::protocol::V16;
 use starling_link::{Hello, Welcome, encode_one, member_may_lead, no_leader_reason, question};

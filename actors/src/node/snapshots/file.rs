@@ -1,6 +1,5 @@
 //! The file of one snapshot. Its name has the version, so that even a damaged file tells whether it is the latest.
 
-use starling_codec::postcard;
 use starling_core::directory::Incarnation;
 use starling_core::ids::Term;
 use starling_remote::Version;
@@ -34,8 +33,7 @@ pub(super) fn parse_name(text: &str) -> Option<Version> {
 
 /// The magic number, the format, the record, and a CRC-32 of all these.
 pub(super) fn encode(record: &SnapshotRecord) -> Result<Vec<u8>, postcard::Error> {
-    let mut bytes = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
-    postcard::append(record, &mut bytes)?;
+    let mut bytes = postcard::to_extend(record, [&MAGIC[..], &FORMAT.to_le_bytes()].concat())?;
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     Ok(bytes)
 }

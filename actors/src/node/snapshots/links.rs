@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_link::background::spawn;
 use starling_link::{Hello, encode_one};

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use starling_client::DataError;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::protocol::{LedgerEntry, SnapshotFloor};
 use starling_link::encode_one;

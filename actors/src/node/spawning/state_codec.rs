@@ -92,7 +92,6 @@ impl StateCodec {
 #[cfg(test)]
 mod tests {
     use serde::Deserialize;
-    use starling_codec::postcard;
     use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
     use starling_runtime::store::Store;
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::TaskId;
 use starling_core::wire::KeptName;
 use starling_runtime::task::items::key_hash;
@@ -66,7 +65,7 @@ impl Cluster {
         let suffix = match name {
             KeptName::Job(job) => job.0.to_string(),
             KeptName::DataSet(name) => {
-                let hash = key_hash(&postcard::to_vec(&(name, tasks)).ok()?);
+                let hash = key_hash(&postcard::to_stdvec(&(name, tasks)).ok()?);
                 format!("{} {hash:016x}", tasks.first()?.job.0)
             }
         };

@@ -5,7 +5,6 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_codec::postcard;
 use starling_core::coordination::{Ask, Change, Outcome, Read, VALUE_BYTES_MAX};
 use starling_runtime::value::{CodecError, Data, Encoded};
 
@@ -29,7 +28,7 @@ pub(super) fn encode<T: Data>(value: &T) -> Result<Bytes, CoordinationError> {
     let encoded = Encoded::checked::<T, T>(value)?;
     let length_bytes = LENGTH_BYTES_MAX * (encoded.buffers.len() + 2);
     let encoded = encoded.with_full_layout::<T>(VALUE_BYTES_MAX.saturating_sub(length_bytes));
-    let bytes = postcard::to_vec(&encoded)
+    let bytes = postcard::to_stdvec(&encoded)
         .map_err(|source| CodecError::Encode { type_name: std::any::type_name::<T>(), source })?;
     Ok(bytes.into())
 }

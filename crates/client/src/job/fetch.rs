@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use starling_codec::postcard;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{TaskId, WorkerId};
 use starling_core::protocol::ClientMessage::Base;

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use starling_codec::postcard;
 use starling_core::ids::{TaskId, Term, WorkerId};
 use starling_core::protocol::ClientMessage;
 use starling_core::spec::TaskSpec;

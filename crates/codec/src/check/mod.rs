@@ -5,13 +5,14 @@
 
 mod serializer;
 
-use crate::postcard;
-use crate::postcard::ser_flavors::Flavor;
+use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 
 use self::serializer::{Checker, Cursor};
 use crate::schema::Schema;
 
+/// The error with which a check stops. Postcard's own serializer never returns it.
+pub(crate) const MISMATCH: postcard::Error = postcard::Error::WontImplement;
 /// The deepest nesting that CBOR's decoder reads.
 pub(crate) const DEPTH_MAX: u32 = 256;
 
@@ -82,17 +83,17 @@ impl Check {
     ) -> postcard::Result<F::Output> {
         let (node, is_last) = (self.schema.nodes.first(), self.place == Place::Alone);
         let is_built_in = node.is_none();
-        let mut checker = Checker::<F, BY_NAME> { check: self, output: postcard::Serializer::from_flavor(flavor) };
+        let mut checker = Checker::<F, BY_NAME> { check: self, output: postcard::Serializer { output: flavor } };
         if is_built_in && !BY_NAME {
             value.serialize(&mut checker.output)?;
         } else {
             Cursor { checker: &mut checker, node, is_last, is_in_some: false }.write(value)?;
         }
-        Ok(checker.output.finalize()?)
+        checker.output.output.finalize()
     }
 
     fn refuse<T>(&mut self, reason: &'static str) -> postcard::Result<T> {
         self.refusal = Some(reason);
-        Err(postcard::Error::Mismatch)
+        Err(MISMATCH)
     }
 }

@@ -5,11 +5,11 @@
 
 use std::fmt::Display;
 
-use crate::postcard::ser_flavors::Flavor;
-use crate::postcard::{self, Error, Result};
+use postcard::ser_flavors::{Flavor, Size};
+use postcard::{Error, Result};
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{Check, Place, WrittenVariant};
+use super::{Check, MISMATCH, Place, WrittenVariant};
 use crate::layout::Kind;
 use crate::schema::Node;
 
@@ -39,10 +39,10 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Cursor<'c, 'a, F, BY_NAME> {
     pub(super) fn write<V: Serialize + ?Sized>(self, value: &V) -> Result<()> {
         let Cursor { checker, node, is_last, is_in_some } = self;
         match node {
-            Some(node) if !BY_NAME && !node.needs_check => return Ok(value.serialize(&mut checker.output)?),
+            Some(node) if !BY_NAME && !node.needs_check => return value.serialize(&mut checker.output),
             // An item that is decoded fails there, by the name of its type.
             Some(node) if !BY_NAME && node.kind == Kind::Any && !checker.check.place.is_in_bag() => {
-                return Err(Error::Mismatch);
+                return Err(MISMATCH);
             }
             _ => {}
         }
@@ -77,7 +77,7 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Cursor<'c, 'a, F, BY_NAME> {
         let check = &mut *self.checker.check;
         let position = match node.and_then(|node| node.position_of(name, index as usize)) {
             Some(position) if BY_NAME || position == index as usize => position,
-            Some(_) => return Err(Error::Mismatch),
+            Some(_) => return Err(MISMATCH),
             None if BY_NAME && node.is_some() => return check.refuse(UNREAD_NAME),
             None => {
                 let variant = WrittenVariant { enum_name, index, name };
@@ -108,7 +108,7 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Cursor<'c, 'a, F, BY_NAME> {
         let may_have_more = self.is_last || self.checker.check.place == Place::Item;
         let fits = |node: &Node| length == node.children.len() || (length > node.children.len() && may_have_more);
         if !BY_NAME && !node.is_none_or(fits) {
-            return Err(Error::Mismatch);
+            return Err(MISMATCH);
         }
         Ok(Parts::new(self.checker, node, self.is_last, length))
     }
@@ -136,7 +136,7 @@ macro_rules! primitives {
     ($($method:ident: $type:ty,)*) => {$(
         #[inline]
         fn $method(self, value: $type) -> Result<()> {
-            Ok(self.checker.output.$method(value)?)
+            self.checker.output.$method(value)
         }
     )*};
 }
@@ -172,13 +172,13 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Serializer for Cursor<'c, 'a, F, BY
     }
 
     fn collect_str<V: Display + ?Sized>(self, value: &V) -> Result<()> {
-        Ok(self.checker.output.collect_str(value)?)
+        self.checker.output.collect_str(value)
     }
 
     #[inline]
     fn serialize_none(mut self) -> Result<()> {
         self.check_null()?;
-        Ok(self.checker.output.serialize_none()?)
+        self.checker.output.serialize_none()
     }
 
     #[inline]
@@ -221,7 +221,7 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Serializer for Cursor<'c, 'a, F, BY
         value: &V,
     ) -> Result<()> {
         let content = self.enter_variant(enum_name, index, name)?;
-        if content.expected(Kind::Unit).is_some() && postcard::serialized_size(value)? > 0 {
+        if content.expected(Kind::Unit).is_some() && postcard::serialize_with_flavor(value, Size::default())? > 0 {
             return content.checker.check.refuse(SKIPPED_ELEMENT);
         }
         content.write(value)
@@ -338,9 +338,9 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Parts<'c, 'a, F, BY_NAME> {
             // The reader has ended before it.
             None if written_at >= node.children.len() => match self.checker.check.place {
                 Place::Item => Ok(()),
-                Place::Alone | Place::InList | Place::ListOfItems => Ok(value.serialize(&mut self.checker.output)?),
+                Place::Alone | Place::InList | Place::ListOfItems => value.serialize(&mut self.checker.output),
             },
-            _ => Err(Error::Mismatch),
+            _ => Err(MISMATCH),
         }
     }
 
@@ -348,7 +348,7 @@ impl<'c, 'a, F: Flavor, const BY_NAME: bool> Parts<'c, 'a, F, BY_NAME> {
     fn omit_field(&mut self, name: &str) -> Result<()> {
         let is_listed = self.node.is_none_or(|node| node.position_of(name, self.position).is_some());
         self.listed_fields += usize::from(is_listed);
-        if is_listed && !BY_NAME { Err(Error::Mismatch) } else { Ok(()) }
+        if is_listed && !BY_NAME { Err(MISMATCH) } else { Ok(()) }
     }
 
     /// By name, a field that is written under another name than it is read would silently get its default.

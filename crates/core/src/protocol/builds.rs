@@ -62,13 +62,11 @@ fn encoded_callees(payload: &[u8]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use starling_codec::postcard;
-
     use super::*;
 
     #[test]
     fn callees_follow_the_arguments_without_changing_them() {
-        let mut payload = postcard::to_vec("arguments").unwrap();
+        let mut payload = postcard::to_allocvec("arguments").unwrap();
         assert_eq!(callees_of(&payload).count(), 0);
         append_callees(&mut payload, &[KindId(7), KindId(u64::MAX)]);
         assert_eq!(callees_of(&payload).collect::<Vec<_>>(), [KindId(7), KindId(u64::MAX)]);

@@ -74,7 +74,6 @@ fn append_argument(payload: &mut Vec<u8>, mut position: usize) {
 
 #[cfg(test)]
 mod tests {
-    use starling_codec::postcard;
 
     use super::*;
 
@@ -83,7 +82,7 @@ mod tests {
         for position in [0, 127, 128, 300, 1_000_000] {
             let mut payload = Vec::new();
             append_argument(&mut payload, position);
-            assert_eq!(payload, postcard::to_vec(&(INPUT_ARGUMENT, position)).unwrap());
+            assert_eq!(payload, postcard::to_stdvec(&(INPUT_ARGUMENT, position)).unwrap());
         }
     }
 }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use starling_codec::postcard;
 
 use crate::ids::KindId;
 use crate::label::Label;
@@ -18,7 +17,7 @@ const RESERVED_KIND: KindId = KindId(u64::MAX);
 /// Appends a sentinel label that encodes the job's weight.
 pub(super) fn with_weight(mut labels: Arc<KeptLabels>, weight: Weight) -> Arc<KeptLabels> {
     // Postcard encodes every integer.
-    let text = postcard::to_vec(&weight).unwrap_or_default().into_iter().map(char::from).collect();
+    let text = postcard::to_stdvec(&weight).unwrap_or_default().into_iter().map(char::from).collect();
     Arc::make_mut(&mut labels).labels.push(Label { function: RESERVED_KIND, text });
     labels
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use serde::Serialize;
-use starling_codec::postcard;
 
 use crate::explain::{Explanation, Obstacle, ObstacleKind, Why};
 use crate::ids::{JobId, KindId, TaskId};
@@ -18,7 +17,7 @@ const JOB: JobId = JobId(7);
 const TASK: TaskId = TaskId::new(JOB, 3);
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_vec(value).unwrap()
+    postcard::to_stdvec(value).unwrap()
 }
 
 fn weight() -> Weight {

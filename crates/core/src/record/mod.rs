@@ -29,7 +29,6 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use starling_codec::postcard;
 
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, Term, Time, WorkerId};
@@ -346,7 +345,25 @@ fn without_arguments(spec: &TaskSpec) -> TaskSpec {
 
 /// Appends a value's encoding. All types that are written here can be encoded.
 fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
-    let encoded = postcard::append(value, bytes);
+    struct VecSink<'a>(&'a mut Vec<u8>);
+    impl postcard::ser_flavors::Flavor for VecSink<'_> {
+        type Output = ();
+
+        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+            self.0.push(byte);
+            Ok(())
+        }
+
+        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+            self.0.extend_from_slice(bytes);
+            Ok(())
+        }
+
+        fn finalize(self) -> postcard::Result<()> {
+            Ok(())
+        }
+    }
+    let encoded = postcard::serialize_with_flavor(value, VecSink(bytes));
     debug_assert!(encoded.is_ok(), "encoding into memory cannot fail: {encoded:?}");
 }
 

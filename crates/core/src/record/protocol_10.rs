@@ -142,7 +142,6 @@ fn decode_entry(entry: Entry) -> LedgerEntry {
 #[cfg(test)]
 mod tests {
     use serde::Serialize;
-    use starling_codec::postcard;
 
     use super::*;
     use crate::failure::{FailureCause, TaskFailure};
@@ -155,7 +154,7 @@ mod tests {
 
     /// Decodes the event at this position of [`Event`], with these fields.
     fn decode(position: u8, fields: impl Serialize) -> Input {
-        decode_event(postcard::from_bytes(&postcard::to_vec(&(position, fields)).unwrap()).unwrap())
+        decode_event(postcard::from_bytes(&postcard::to_stdvec(&(position, fields)).unwrap()).unwrap())
     }
 
     #[test]

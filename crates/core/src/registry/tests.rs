@@ -2,7 +2,6 @@
 
 use proptest::prelude::*;
 use smallvec::SmallVec;
-use starling_codec::postcard;
 
 use super::*;
 use crate::ids::JobId;
@@ -29,7 +28,7 @@ fn mesh(nodes: u8) -> Vec<Registry> {
 fn pull_changes(registries: &mut [Registry], to: usize, from: usize, changes_max: usize) -> bool {
     let digest = registries[to].sparse_digest();
     let deltas = registries[from].lacking(&digest, changes_max);
-    let deltas: Vec<Delta> = postcard::from_bytes(&postcard::to_vec(&deltas).unwrap()).unwrap();
+    let deltas: Vec<Delta> = postcard::from_bytes(&postcard::to_stdvec(&deltas).unwrap()).unwrap();
     let mut is_new = false;
     for delta in &deltas {
         is_new |= registries[to].merge(delta);

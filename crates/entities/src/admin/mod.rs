@@ -19,7 +19,6 @@ use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::protocol::EntityOverview;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};

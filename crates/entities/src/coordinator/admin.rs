@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use parking_lot::Mutex;
-use starling_codec::postcard;
 use starling_core::protocol::{EntityHost, EntityOverview, EntityTypeOverview};
 use starling_quorum::backup::{BackupPart, final_parts};
 use starling_quorum::{Row, TableWrite};

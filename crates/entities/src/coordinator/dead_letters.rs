@@ -1,7 +1,6 @@
 //! Lists, retries and discards dead letters. These are jobs of the writer.
 
 use bytes::Bytes;
-use starling_codec::postcard;
 use starling_quorum::{Row, TableWrite};
 
 use super::State;

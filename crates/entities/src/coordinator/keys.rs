@@ -1,7 +1,6 @@
 //! The leader's side of [idempotency keys](crate::idempotency): it writes, reads, counts and expires their rows.
 
 use bytes::Bytes;
-use starling_codec::postcard;
 use starling_quorum::{Quorum, TableError, TableWrite};
 
 use super::Coordinator;

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_codec::postcard;
 use starling_quorum::{Quorum, Row, TableError, TableWrite};
 use tokio::time::sleep;
 

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::{NodeId, Term};
 use starling_quorum::{Row, TableWrite};
 use tokio::time::Instant;

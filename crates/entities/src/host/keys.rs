@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use starling_codec::{MessageDigest, postcard};
+use starling_codec::MessageDigest;
 
 use super::committer::PendingRecord;
 use super::ending::Ending;

@@ -41,7 +41,6 @@ use datafusion_proto::physical_plan::{
 };
 use datafusion_proto::protobuf;
 use prost::Message;
-use starling_codec::postcard;
 
 use self::converter::{ExprNode, PlanDecoder, PlanEncoder, Subqueries, reverse_window_functions};
 use self::file_scan::{ScanExec, ScanOptions};
@@ -275,9 +274,9 @@ impl PhysicalExtensionCodec for FrameCodec {
             });
         } else if let Some(scan) = node.downcast_ref::<ScanExec>() {
             let inner = converter.execution_plan_to_proto(&scan.scan, self)?.encode_to_vec();
-            let json = scan.options.json.as_ref().map(postcard::to_vec).transpose();
+            let json = scan.options.json.as_ref().map(postcard::to_allocvec).transpose();
             let json = json.map_err(|error| DataFusionError::External(Box::new(error)))?;
-            let lake = scan.options.lake.as_ref().map(postcard::to_vec).transpose();
+            let lake = scan.options.lake.as_ref().map(postcard::to_allocvec).transpose();
             let lake = lake.map_err(|error| DataFusionError::External(Box::new(error)))?;
             encoded.scan = Some(ScanNode { scan: inner, compression: scan.options.compression.clone(), json, lake });
         } else if let Some(scan) = node.downcast_ref::<CsvScanExec>() {

@@ -15,7 +15,6 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 
 use super::partition_file::{PartitionFile, PartitionWriter};
 use crate::exec::stage::TaskPartition;
@@ -62,7 +61,7 @@ impl PartitionFilesExec {
     }
 
     pub(crate) fn encode(&self) -> Result<Vec<u8>> {
-        postcard::to_vec(&(&self.files, self.tasks)).map_err(|error| DataFusionError::External(Box::new(error)))
+        postcard::to_allocvec(&(&self.files, self.tasks)).map_err(|error| DataFusionError::External(Box::new(error)))
     }
 
     pub(crate) fn decode(bytes: &[u8], input: Arc<dyn ExecutionPlan>) -> Result<PartitionFilesExec> {

@@ -13,7 +13,6 @@ use datafusion::arrow::buffer::NullBuffer;
 use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::datatypes::{Field, Fields, Int8Type, Int32Type, Int64Type, IntervalMonthDayNano};
 use datafusion::prelude::SessionContext;
-use starling_codec::postcard;
 
 use super::row::{RowError, Unit};
 use super::*;
@@ -170,11 +169,11 @@ fn a_row_survives_its_encoding() {
         rows.push(Row::new(names.iter().map(|name| (*name, Cell::Null))));
     }
     for row in &rows {
-        let bytes = postcard::to_vec(row).unwrap();
+        let bytes = postcard::to_stdvec(row).unwrap();
         assert_eq!(postcard::from_bytes::<Row>(&bytes).unwrap(), *row);
     }
     // Decoded rows with the same names share them.
-    let bytes = postcard::to_vec(&(&rows[0], &rows[2])).unwrap();
+    let bytes = postcard::to_stdvec(&(&rows[0], &rows[2])).unwrap();
     let (first, second) = postcard::from_bytes::<(Row, Row)>(&bytes).unwrap();
     assert!(std::ptr::eq(first.columns(), second.columns()));
 }

@@ -7,7 +7,6 @@ use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use starling_client::coordination::{CoordinationError, Variable};
 use starling_client::{Cluster, PythonHandler};
-use starling_codec::postcard;
 use starling_core::coordination::Coordination;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Role;
@@ -104,7 +103,7 @@ pub(crate) async fn register(
         return Err(RegistryError::Full);
     }
     let ledger_bytes = total_bytes(other_entries().filter(|entry| entry.chunks > 0), nbytes);
-    let encoded = if ledger_bytes <= LEDGER_BYTES_MAX { postcard::to_vec(&call)? } else { Vec::new() };
+    let encoded = if ledger_bytes <= LEDGER_BYTES_MAX { postcard::to_stdvec(&call)? } else { Vec::new() };
     let entry = Entry { plugin, nbytes, chunks: encoded.len().div_ceil(CHUNK_BYTES) };
 
     registry.unlisted.push(entry.clone());

@@ -10,7 +10,6 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use starling_client::Cluster;
-use starling_codec::postcard;
 use starling_remote::{Actors, RemoteAddr, RemoteError};
 use starling_runtime::task::ClientError;
 use tokio::sync::mpsc;
@@ -272,7 +271,7 @@ mod tests {
     #[test]
     fn a_result_is_joined_from_its_chunks() {
         let value = PyValue::of(Bytes::from_static(b"pickle"));
-        let bytes = Bytes::from(postcard::to_vec(&value).unwrap());
+        let bytes = Bytes::from(postcard::to_stdvec(&value).unwrap());
         let joined = join_chunks(bytes.len(), |offset| std::future::ready(Some(bytes.slice(offset..=offset))));
         assert_eq!(joined.now_or_never(), Some(Some(value)));
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use serde_json::Value;
-use starling_codec::postcard;
 use starling_core::ids::TaskId;
 use starling_runtime::task::{ClientError, Future};
 
@@ -50,7 +49,7 @@ impl CallRecord {
         options: &Options,
     ) -> impl FnOnce(TaskId) -> CallRecord + use<> {
         // Every value can be encoded.
-        let call = postcard::serialize_with_flavor(call, Vec::with_capacity(call.nbytes() + 16)).unwrap_or_default();
+        let call = postcard::to_extend(call, Vec::with_capacity(call.nbytes() + 16)).unwrap_or_default();
         let (inputs, options) = (inputs.iter().map(Future::task).collect(), options.clone());
         move |task| CallRecord { number, call, inputs, options, task }
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_client::{Cluster, PythonHandler};
-use starling_codec::postcard;
 use starling_core::ids::{JobId, NodeId};
 use starling_core::wire::WorkerInfo;
 use starling_runtime::mesh::MeshError;

@@ -10,7 +10,6 @@ use actix::fut::{ActorFutureExt, ready, wrap_future};
 use actix::{Actor, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message, ResponseActFuture, System};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::failure::FailureCause;
 use starling_remote::{MESSAGE_BYTES_MAX, RemoteMessage};
 use tokio::sync::mpsc::error::TrySendError;
@@ -120,7 +119,7 @@ impl Payload {
             return (Payload::Whole(value), Vec::new());
         }
         // Every value can be encoded.
-        let bytes = postcard::to_vec(&value).unwrap_or_default();
+        let bytes = postcard::to_stdvec(&value).unwrap_or_default();
         (Payload::Chunked { id: rand::random(), nbytes: bytes.len() }, bytes)
     }
 }

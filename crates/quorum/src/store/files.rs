@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_core::protocol::{LedgerState, V11};
 
@@ -18,7 +17,7 @@ use crate::raft::{LogId, RaftEntry, SnapshotMeta, Vote};
 use crate::record;
 
 pub(super) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    let content = postcard::to_vec(value).map_err(io::Error::other)?;
+    let content = postcard::to_stdvec(value).map_err(io::Error::other)?;
     record::frame(&content).ok_or_else(|| io::Error::other("the record is larger than 4 GiB"))
 }
 
@@ -173,7 +172,7 @@ pub(crate) fn leave_cluster(
 
 /// Replaces the log with a snapshot, which must end after it.
 pub(crate) fn replace_history(meta: &SnapshotMeta, ledger: &LedgerState, disk: &mut dyn Disk) -> io::Result<()> {
-    let ledger = postcard::to_vec(ledger).map_err(io::Error::other)?;
+    let ledger = postcard::to_stdvec(ledger).map_err(io::Error::other)?;
     disk.replace(SNAPSHOT, &encode(&(FORMAT, meta, ledger))?)?;
     disk.replace(LOG, &encode(&LogHeader { format: FORMAT, purged: meta.last_log_id })?)?;
     disk.replace(HALTED, b"")

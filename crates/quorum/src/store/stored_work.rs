@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use openraft::EntryPayload;
-use starling_codec::postcard;
 use starling_core::protocol::{LedgerEntry, LedgerState};
 
 use super::stored_voters::copy_of;

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
-use starling_codec::{DecodeError, postcard};
+use starling_codec::DecodeError;
 use starling_core::directory::{Answer, Ask};
 use starling_core::ids::NodeId;
 use starling_runtime::command::command_name;
@@ -166,7 +166,7 @@ impl Actors {
     pub fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, postcard::Error> {
         self.decode_value(bytes).map_err(|error| match error {
             DecodeError::Postcard(error) => error,
-            DecodeError::ByName(_) | DecodeError::Conflict(_) => postcard::Error::Deserialize,
+            DecodeError::ByName(_) | DecodeError::Conflict(_) => postcard::Error::SerdeDeCustom,
         })
     }
 

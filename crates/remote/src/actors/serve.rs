@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture};
 use futures::stream::FuturesUnordered;
-use starling_codec::postcard;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::{Link, Offence};

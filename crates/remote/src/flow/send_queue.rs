@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
-use starling_codec::postcard;
 use starling_runtime::mesh::LinkSender;
 use tokio::sync::Notify;
 
@@ -152,7 +151,8 @@ impl SendQueue {
 
 /// Appends an encoded item. Items consist of numbers, bytes and text, so encoding cannot fail.
 fn encode<T: Serialize>(item: &T, buffer: &mut Vec<u8>) {
-    if let Err(error) = postcard::append(item, buffer) {
-        unreachable!("a message to another node cannot be encoded: {error}");
+    match postcard::to_extend(item, std::mem::take(buffer)) {
+        Ok(extended) => *buffer = extended,
+        Err(error) => unreachable!("a message to another node cannot be encoded: {error}"),
     }
 }

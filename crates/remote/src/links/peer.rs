@@ -13,7 +13,6 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use slab::Slab;
-use starling_codec::postcard;
 use starling_context::Trace;
 use starling_core::ids::NodeId;
 use starling_core::protocol::V16;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::{EncodeError, Names, postcard};
+use starling_codec::{EncodeError, Names};
 
 use crate::deadlock::graph::Origin;
 use crate::flow::send_queue::SendQueue;
@@ -151,7 +151,7 @@ impl Reply {
     }
 
     pub(crate) fn send<R: Serialize>(self, result: &R) {
-        self.send_encoded(postcard::to_vec(result).map_err(EncodeError::from));
+        self.send_encoded(postcard::to_stdvec(result).map_err(EncodeError::from));
     }
 
     fn send_encoded(mut self, encoded: Result<Vec<u8>, EncodeError>) {

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_codec::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, NODES_MAX, ProbeFn, ProbeStep, Shape, probe};
 
 use crate::protocol::message::RemoteMessage;
@@ -80,7 +79,7 @@ fn cached_layout(message: TypeId, probe: ProbeFn, extension: Extension) -> &'sta
         return layout;
     }
     // This runs the program's code, so the lock is not held.
-    let encoded = postcard::serialize_with_flavor(&extension, Layout::read(probe).encode()).unwrap_or_default();
+    let encoded = postcard::to_extend(&extension, Layout::read(probe).encode()).unwrap_or_default();
     LAYOUTS.lock().entry(message).or_insert_with(|| encoded.leak())
 }
 
@@ -146,7 +145,7 @@ impl Layout {
 
     fn encode(&self) -> Vec<u8> {
         // Numbers and text can always be encoded.
-        postcard::to_vec(self).unwrap_or_default()
+        postcard::to_stdvec(self).unwrap_or_default()
     }
 
     fn find_difference(&self, remote: &Layout) -> Option<String> {

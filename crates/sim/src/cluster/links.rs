@@ -12,7 +12,6 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::postcard;
 use starling_core::ids::{ClientId, WorkerId};
 
 use super::{SimCluster, SimEvent};
@@ -71,7 +70,7 @@ impl SimCluster {
 }
 
 pub(crate) fn encode<T: Serialize>(batch: &Vec<T>) -> Result<Vec<u8>, String> {
-    postcard::to_vec(batch).map_err(|error| format!("a batch cannot be encoded: {error}"))
+    postcard::to_allocvec(batch).map_err(|error| format!("a batch cannot be encoded: {error}"))
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(batch: &[u8]) -> Result<Vec<T>, String> {

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use serde::Serialize;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_membership::{Departure, Disconnect, Effect, Ident, MemberKind, Membership, Message, Profile};
 
@@ -291,7 +290,7 @@ impl SimMesh {
     }
 
     fn send(&mut self, node: usize, to: impl Iterator<Item = usize>, message: Message<SimProfile>) {
-        let size = postcard::serialized_size(&message).unwrap_or(0);
+        let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default()).unwrap_or(0);
         let message = Rc::new(message);
         for peer in to {
             self.nodes[node].sent_bytes += (size + FRAMING_BYTES) as u64;

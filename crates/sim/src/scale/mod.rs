@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use starling_codec::postcard;
 use starling_core::ids::{Attempt, ClientId, JobId, TaskId, Time, WorkerId};
 use starling_core::protocol::{Input, Outputs, WorkerOrder};
 use starling_core::scheduler::{Config, Scheduler, TICK_US, TaskState};
@@ -186,7 +185,7 @@ impl ScaleCluster {
     fn count_message(&mut self, message: &impl Serialize) {
         self.frame.clear();
         // Every message can be encoded.
-        self.frame = postcard::serialize_with_flavor(message, std::mem::take(&mut self.frame)).unwrap_or_default();
+        self.frame = postcard::to_extend(message, std::mem::take(&mut self.frame)).unwrap_or_default();
         self.figures.messages += 1;
         self.figures.message_bytes += self.frame.len() as u64;
     }

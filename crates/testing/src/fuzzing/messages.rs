@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 
 use super::mutation::Rng;
 
@@ -17,7 +16,7 @@ const ATTEMPTS_PER_VARIANT: usize = 300;
 
 /// The encoding of a value.
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_vec(value).expect("a message can be encoded")
+    postcard::to_stdvec(value).expect("a message can be encoded")
 }
 
 /// The encodings of values, one after the other.

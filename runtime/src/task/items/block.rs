@@ -6,7 +6,7 @@
 //! Iterating over a block or building one unwinds the task if it was cancelled.
 
 use serde::{Deserialize, Serialize};
-use starling_codec::{Check, Place, postcard, try_by_position};
+use starling_codec::{Check, Place, try_by_position};
 use starling_core::failure::FailureCause;
 
 use crate::deep;
@@ -85,7 +85,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, FailureCa
     })?;
     decoded.map_err(|error| {
         let message = match error {
-            postcard::Error::SelfDescribing => format!(
+            postcard::Error::WontImplement => format!(
                 "{name} cannot travel between tasks (self-describing types such as serde_json::Value cannot): map it to a \
                  struct in the same stage"
             ),

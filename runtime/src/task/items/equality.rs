@@ -203,8 +203,6 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::PathBuf;
 
-    use starling_codec::postcard;
-
     use super::*;
 
     #[test]
@@ -216,7 +214,7 @@ mod tests {
     #[test]
     fn equal_keys_get_one_encoding_and_one_bucket() {
         let equality = KeyEquality::of::<PathBuf>();
-        let [plain, slashed, other] = ["a/b", "a//b/", "a/c"].map(|path| postcard::to_vec(path).unwrap());
+        let [plain, slashed, other] = ["a/b", "a//b/", "a/c"].map(|path| postcard::to_stdvec(path).unwrap());
         let mut unifier = KeyUnifier::new(equality);
         for (key, expected) in [(&slashed, &slashed), (&other, &other), (&plain, &slashed), (&plain, &slashed)] {
             assert_eq!(unifier.unify(key).unwrap(), expected);

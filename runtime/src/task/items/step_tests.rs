@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_codec::postcard;
-
 use super::tests::{feed, run, strings};
 use super::*;
 use crate as starling_runtime;
@@ -102,7 +100,7 @@ fn a_scan_emits_each_state_and_the_last() {
     let add = task!(|sum: u64, n: u64| sum + n).reference().unwrap();
     let fns = add.resolve().unwrap();
     let scan = |zero: Option<u64>, keeps_zero, items: &[u64]| {
-        let zero = zero.map(|zero| postcard::to_vec(&zero).unwrap());
+        let zero = zero.map(|zero| postcard::to_stdvec(&zero).unwrap());
         let sink = (fns.fold.as_ref().unwrap().scan)(&add.captures, zero.as_deref(), keeps_zero).unwrap();
         let out = feed(fns.takes.unwrap().decode(sink).unwrap(), &ItemBlock::of(items).unwrap());
         (items_of::<u64>(&out), out.0[1].items.decode::<u64>().unwrap())

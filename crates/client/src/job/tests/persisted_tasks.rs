@@ -1,7 +1,6 @@
 //! Tests of detached jobs and data sets.
 
 use smallvec::SmallVec;
-use starling_codec::postcard;
 use starling_core::protocol::ClientMessage::Base;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{JobSummary, KeptName, ResultAt, SubmitError};
@@ -276,7 +275,7 @@ pub(super) async fn watched(client: &Arc<JobClient>, task: TaskId) -> Future<u64
 }
 
 pub(super) fn inline(task: TaskId, value: u64) -> ToClient {
-    let encoded = postcard::to_vec(&Encoded::of(&value).unwrap()).unwrap();
+    let encoded = postcard::to_stdvec(&Encoded::of(&value).unwrap()).unwrap();
     ToClient::Finished { task, nbytes: 1, result: ResultAt::Inline(encoded.into()) }
 }
 

@@ -1,6 +1,5 @@
 //! Tests of results whose source changes.
 
-use starling_codec::postcard;
 use starling_core::protocol::{ClientMessage, ClientReply, OutputVersion, VersionReport, VersionUpdate};
 use starling_core::wire::ResultAt;
 use starling_runtime::task::FutureStatus;
@@ -11,7 +10,7 @@ use super::*;
 const CUT: TaskId = TaskId::new(JOB, 100);
 
 fn finish(client: &JobClient, future: &Future<u64>, value: u64) {
-    let result = ResultAt::Inline(postcard::to_vec(&Encoded::of(&value).unwrap()).unwrap().into());
+    let result = ResultAt::Inline(postcard::to_stdvec(&Encoded::of(&value).unwrap()).unwrap().into());
     client.handle(vec![ToClient::Finished { task: future.task(), nbytes: 8, result }]);
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::postcard;
 
 use crate::coordination::{
     Ask, Change, Coordination, Coordinator, Effects, Event, FromSession, LeaseKind, LeaseName, LinkId, Outcome, Read,
@@ -33,7 +32,7 @@ pub(super) struct Env {
 
 /// Encodes and decodes a value, as links and the log do.
 fn round_trip<T: Serialize + DeserializeOwned>(value: T) -> T {
-    postcard::from_bytes(&postcard::to_vec(&value).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_stdvec(&value).unwrap()).unwrap()
 }
 
 pub(super) fn node(number: u8) -> NodeId {

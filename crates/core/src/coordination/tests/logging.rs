@@ -1,7 +1,5 @@
 //! Tests of replies that wait for a commit, and of the deduplication of resent requests.
 
-use starling_codec::postcard;
-
 use super::env::{Env, acquire, get, lock, put, read, release, token, value};
 use crate::coordination::{Ask, Change, Event, FromSession, Outcome, Read, ToSession};
 
@@ -113,8 +111,8 @@ fn large_acknowledged_results_are_discarded_without_another_request() {
     env.ask(a, 1, large);
     env.ask(a, 2, get("q"));
     env.messages(a);
-    let before = postcard::to_vec(&env.committed).unwrap().len();
+    let before = postcard::to_stdvec(&env.committed).unwrap().len();
     env.send(a, FromSession::Ping { number: 1, seen: 2 });
-    assert!(postcard::to_vec(&env.committed).unwrap().len() + 100_000 <= before);
+    assert!(postcard::to_stdvec(&env.committed).unwrap().len() + 100_000 <= before);
     assert_eq!(env.committed, *env.coordinator.state());
 }

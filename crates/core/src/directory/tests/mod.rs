@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use starling_codec::postcard;
 
 use super::*;
 
@@ -86,7 +85,7 @@ impl Env {
             }
             for (link, message) in effects.to_nodes {
                 // The message is encoded and decoded, as on the wire.
-                let message = postcard::from_bytes(&postcard::to_vec(&message).unwrap()).unwrap();
+                let message = postcard::from_bytes(&postcard::to_stdvec(&message).unwrap()).unwrap();
                 if let Some(node) = self.nodes.values_mut().find(|node| node.link == Some(link)) {
                     match message {
                         ToNode::Answer { ask, answer } => drop(self.answers.insert(ask, answer)),
@@ -559,12 +558,12 @@ fn the_ledger_bounds_the_actors_that_were_given_up_and_prefers_those_with_snapsh
         ledger.apply(LedgerEntry::GiveUpActor { name: "a".to_owned(), reason: String::new(), is_replaced: false });
     }
     assert!(ledger.actors.is_empty() && ledger.actor_specs().eq([0].into_iter().chain(77..1_100)));
-    assert_eq!(postcard::from_bytes(&postcard::to_vec(&ledger).unwrap()), Ok(ledger.clone()));
+    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&ledger).unwrap()), Ok(ledger.clone()));
     ledger.apply(LedgerEntry::Actor(actor(0)));
     assert_eq!((ledger.snapshot_floor("a"), ledger.given_up().len()), (Some(floor), 1_023));
     ledger.apply(LedgerEntry::DiscardActor("a".to_owned()));
     assert_eq!(ledger.actor_specs().count(), 0);
-    assert_eq!(postcard::from_bytes(&postcard::to_vec(&ledger).unwrap()), Ok(ledger));
+    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&ledger).unwrap()), Ok(ledger));
 }
 
 #[derive(Clone, Debug)]

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_codec::postcard;
 
 use crate::explain::Explanation;
 use crate::failure::{FailureCause, TaskFailure};
@@ -69,7 +68,7 @@ pub(super) fn failure(index: u32) -> TaskFailure {
 }
 
 pub(super) fn round_trip<T: Serialize + DeserializeOwned>(message: &T) -> T {
-    postcard::from_bytes(&postcard::to_vec(message).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_allocvec(message).unwrap()).unwrap()
 }
 
 impl Env {

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
-use starling_codec::postcard;
 
 use crate::failure::FailureCause;
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, Time, WorkerId};
@@ -70,7 +69,7 @@ pub(super) fn needs(resource: &str, count: u64) -> Requirements {
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(message: &T) -> T {
-    postcard::from_bytes(&postcard::to_vec(message).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_allocvec(message).unwrap()).unwrap()
 }
 
 impl Env {

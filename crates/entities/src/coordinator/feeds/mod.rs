@@ -18,7 +18,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 use starling_core::ids::Term;
 use starling_quorum::{Row, TableWrite};
 

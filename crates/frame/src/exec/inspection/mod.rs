@@ -21,7 +21,6 @@ use futures::{FutureExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Cluster;
-use starling_codec::postcard;
 use starling_core::ids::NodeId;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::{Call, Future};
@@ -42,7 +41,7 @@ const PRIORITY: i32 = 1 << 20;
 pub(crate) type Answer = Vec<Vec<u8>>;
 
 pub(crate) fn encode_item<T: Serialize>(item: &T) -> Result<Vec<u8>> {
-    postcard::to_vec(item).map_err(|error| DataFusionError::External(Box::new(error)))
+    postcard::to_allocvec(item).map_err(|error| DataFusionError::External(Box::new(error)))
 }
 
 fn decode_item<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {

@@ -23,7 +23,6 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
 use serde::{Deserialize, Serialize};
-use starling_codec::postcard;
 
 use super::options::{Format, OnBadRow};
 use super::partitioning::{FilePart, TableFile, TableSpec};
@@ -209,8 +208,8 @@ impl CsvScanExec {
             rejects_merged_rows: encoded.files.iter().map(|file| file.rejects_merged_rows).collect(),
         };
         let bytes = match encoded.format.is_strict {
-            true => postcard::to_vec(&(encoded, STRICT_FLAG)),
-            false => postcard::to_vec(&(encoded, CHECKS_FLAG, checks)),
+            true => postcard::to_allocvec(&(encoded, STRICT_FLAG)),
+            false => postcard::to_allocvec(&(encoded, CHECKS_FLAG, checks)),
         };
         bytes.map_err(|error| DataFusionError::External(Box::new(error)))
     }
