@@ -107,9 +107,11 @@ impl ThreadWork {
         let _entered = runtime.enter();
         let runner = System::with_tokio_rt(|| runtime);
         // All actors of a node find the same system services.
-        System::set_current(program_system);
+        System::set_current(program_system.clone());
         let actors = Rc::new(RunningActors::default());
         runner.block_on(async {
+            // Until it returns, `block_on` makes the runner's own system the current one.
+            System::set_current(program_system);
             // Tasks of their own, since this future is polled after each round of the others.
             actix::spawn(run_jobs(jobs.clone(), has_jobs, actors.clone()));
             actix::spawn(stop_on_request(jobs, stop, actors));
