@@ -45,6 +45,8 @@ class UserModule:
         self.file = current = FileContent.read(spec.origin)
         if imported is not None and (imported.data == current.data or not self._is_patched(imported, current)):
             self.file = imported
+        self.has_patch = imported is not None and self.file is not imported
+        """True if a tool has put an edited file into the module without an import, so that its `.pyc` is outdated."""
         self.source, self.nbytes = self._source_of(self.file), self.file.nbytes
         self._stamp: tuple[int, ...] = ()
         self._has_other_file = False
@@ -108,8 +110,9 @@ class UserModule:
         with contextlib.suppress(OSError):
             if (age := _os.process_age(os.getpid())) and os.path.getmtime(self.source.path) < time.time() - age - 1:
                 return False
-        cached, read_at = self.spec.cached, self.file.read_at
-        return self._lacks_functions(self._code) or differences.differs_from_bytecode(self._code, cached, read_at)
+        if self._lacks_functions(self._code):
+            return True
+        return not self.has_patch and differences.differs_from_bytecode(self._code, self.spec.cached, self.file.read_at)
 
 
 def _has_autoreload() -> bool:
@@ -190,6 +193,8 @@ class Catalog:
                 if isinstance(spec, ModuleSpec) and spec.name == name and self._is_users(spec):
                     file = previous.file if previous and previous.spec is spec else imported_sources.recorded(spec)
                     new = self.modules[name] = UserModule(module, spec, next(self._serials), file)
+                    if previous and previous.spec is spec:
+                        new.has_patch |= previous.has_patch
                     if previous and previous.source != new.source:
                         changed.append(name)
                         if previous.spec is spec:

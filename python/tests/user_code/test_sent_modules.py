@@ -504,5 +504,7 @@ def test_a_notebook_with_autoreload(cluster: Nodes, tmp_path: Path, monkeypatch:
     ]
     monkeypatch.setenv("PYTHONPATH", str(TESTS.parent))
     monkeypatch.setenv("HOME", str(tmp_path))
+    # The first import leaves a `.pyc` file, which a patch by autoreload does not replace.
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
     notebook = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, cells)))
     nbclient.NotebookClient(notebook, timeout=TIMEOUT_SECONDS, resources={"metadata": {"path": tmp_path}}).execute()
