@@ -267,12 +267,15 @@ def test_a_plugin_that_fails_on_a_later_worker_fails_its_clients_tasks_and_subta
     def ask_later_worker():
         return get_client().submit(units, workers="later", pure=False).result()
 
-    (path := tmp_path / "units").write_text("metric")
+    def read_units_of_worker(folder):
+        read_units(folder / f"{get_worker().name}.units")
+
+    # The file stays, since the first worker may start another process at any time.
+    (tmp_path / "first.units").write_text("metric")
     nodes.start_worker("first")
     with nodes.client() as client, nodes.client() as other:
         client.wait_for_workers(1, TIMEOUT_SECONDS)
-        client.register_plugin(Calling(read_units, path))
-        path.unlink()
+        client.register_plugin(Calling(read_units_of_worker, tmp_path))
         start_later_worker(nodes, client)
         for function, worker in ((units, "later"), (ask_later_worker, "first")):
             with pytest.raises(StarlingError, match=r"plugin 'calling' has failed on later.*FileNotFoundError"):

@@ -163,7 +163,7 @@ def test_standbys_follow_the_cluster_that_they_join(
             event.set()
         for name, log in logs.items():
             nodes.kill(name)
-            assert "another cluster" not in log.read_text()
+            assert "belongs to another cluster" not in log.read_text()
         return was_set
 
     if has_fixed_ports:

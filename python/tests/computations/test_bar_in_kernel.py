@@ -95,11 +95,13 @@ def test_a_loop_counts_the_futures_that_it_has_dropped(kernel: Kernel) -> None:
 
 def test_a_loop_that_is_left_leaves_no_bar(kernel: Kernel) -> None:
     cell = kernel.run("""
-        pending = as_completed(client.map(measure, [3, 3], pure=False))
+        futures = client.map(measure, [3, 3], pure=False)
+        pending = as_completed(futures)
         for _ in pending:
             break
     """)
-    kernel.value_of("del pending, _")
+    # A call that still ran would keep the only slot, and the next test's cell would warn about it.
+    kernel.value_of("wait(futures); del futures, pending, _")
     assert cell.contents("display_data")
     assert outputs(cell) == []
 

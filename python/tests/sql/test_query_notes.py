@@ -8,7 +8,9 @@ import gzip
 import json
 import lzma
 import os
+import re
 import subprocess
+import sys
 import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,6 +21,8 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from nodes import PYTHON_PATH
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, Query, QueryWarning, Skipped, StarlingError, Table
 from starling._sql.arrow_exchange import notes_of, receive_rows, start_query
@@ -334,14 +338,26 @@ def test_other_errors_are_not_skipped(
         client.sql("SELECT * FROM t", t=Table(tmp_path, on_bad_file="skip")).to_arrow()
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root can read every file")
+COUNT_READABLE_ROWS = """
+import sys
+from starling import Client, Table
+
+with Client(n_workers=1, threads_per_worker=1, dashboard_address=None) as client:
+    client.sql("SELECT count(*), sum(n) FROM t", t=Table(sys.argv[1], on_bad_file="skip")).to_arrow()
+"""
+
+
 @pytest.mark.parametrize("extension", ["csv.gz", "parquet"])
-def test_a_file_without_permission_is_not_skipped(client: Client, tmp_path: Path, extension: str) -> None:
+def test_a_file_without_permission_is_not_skipped(tmp_path: Path, extension: str) -> None:
     for name in "ab":
         (tmp_path / f"{name}.{extension}").write_bytes(CONTENTS[extension])
     (tmp_path / f"b.{extension}").chmod(0)
-    with pytest.raises(StarlingError, match="ermission"):
-        client.sql(TOTAL, t=Table(tmp_path, on_bad_file="skip")).to_arrow()
+    # Root can read every file, unless it drops its capabilities.
+    prefix = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
+    command = [*prefix, sys.executable, "-c", COUNT_READABLE_ROWS, tmp_path]
+    environment = {**os.environ, "PYTHONPATH": PYTHON_PATH}
+    completed = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    assert re.search(rf"StarlingError: .*b\.{extension}.*ermission", completed.stderr), completed.stderr
 
 
 @pytest.mark.parametrize("extension", ["csv.gz", "parquet"])
