@@ -89,6 +89,12 @@ pub(crate) fn check_value(subject: &str, value: &ColumnarValue, rows: usize) -> 
     ValueReservation::new(subject, estimate::total_bytes(value, rows) as usize, rows).map(drop)
 }
 
+/// As [`check_value`], for an operand of `||`. The other operand may be as large, and the result has the size of both.
+pub(crate) fn check_operand(subject: &str, value: &ColumnarValue, rows: usize) -> Result<()> {
+    let _other_operand = ValueReservation::new(subject, estimate::total_bytes(value, rows) as usize, rows)?;
+    check_value(subject, value, rows)
+}
+
 fn too_large_error(subject: &str, bytes: usize, rows: usize, limit: &str) -> DataFusionError {
     let size = human_readable_size(bytes);
     DataFusionError::ResourcesExhausted(match rows {

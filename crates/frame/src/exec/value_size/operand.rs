@@ -15,7 +15,7 @@ use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
-use super::check_value;
+use super::{check_operand, check_value};
 use crate::recursion;
 
 /// Literals of up to this size may be repeated for each row of a batch.
@@ -68,14 +68,14 @@ fn checked_concatenation(expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn Physical
     }
     let operands = expr.children().into_iter().map(|operand| {
         let expr = recursion::grow_stack(|| checked_concatenation(Arc::clone(operand)))?;
-        Ok(Arc::new(CheckedOperand { subject: "||", expr }) as _)
+        Ok(Arc::new(CheckedOperand { subject: Subject::Concatenation, expr }) as _)
     });
     let operands = operands.collect::<Result<_>>()?;
     expr.with_new_children(operands)
 }
 
 fn checked_constant(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
-    if may_be_large_constant(&expr) { Arc::new(CheckedOperand { subject: "a constant", expr }) } else { expr }
+    if may_be_large_constant(&expr) { Arc::new(CheckedOperand { subject: Subject::Constant, expr }) } else { expr }
 }
 
 /// True for a large literal, and for a call with literals that the client has not folded.
@@ -88,10 +88,16 @@ fn may_be_large_constant(expr: &Arc<dyn PhysicalExpr>) -> bool {
     }
 }
 
+/// What copies a checked value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Subject {
+    Concatenation,
+    Constant,
+}
+
 #[derive(Debug, Eq)]
 struct CheckedOperand {
-    /// The subject of the error.
-    subject: &'static str,
+    subject: Subject,
     expr: Arc<dyn PhysicalExpr>,
 }
 
@@ -128,7 +134,10 @@ impl PhysicalExpr for CheckedOperand {
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let value = self.expr.evaluate(batch)?;
-        check_value(self.subject, &value, batch.num_rows())?;
+        match self.subject {
+            Subject::Concatenation => check_operand("||", &value, batch.num_rows())?,
+            Subject::Constant => check_value("a constant", &value, batch.num_rows())?,
+        }
         Ok(value)
     }
 

@@ -24,7 +24,7 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, create_physical_expr};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
-use crate::exec::value_size::check_value;
+use crate::exec::value_size::check_operand;
 use crate::semantics::with_checked_operators;
 
 pub(super) const NAME: &str = "operator_chain";
@@ -132,8 +132,8 @@ fn fold_terms(mut args: impl ExactSizeIterator<Item = Result<ColumnarValue>>, ro
     let (mut steps, mut accumulator) = (StepCache::default(), first?);
     for (symbol, term) in split_symbols(&symbols, args.len())?.into_iter().zip(args) {
         let term = term?;
-        check_value(symbol, &accumulator, rows)?;
-        check_value(symbol, &term, rows)?;
+        check_operand(symbol, &accumulator, rows)?;
+        check_operand(symbol, &term, rows)?;
         let step = steps.get(accumulator.data_type(), symbol, term.data_type())?;
         let operands = vec![accumulator.into_array(rows)?, term.into_array(rows)?];
         accumulator = step.expr.evaluate(&RecordBatch::try_new(Arc::clone(&step.operands), operands)?)?;
