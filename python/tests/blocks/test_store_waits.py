@@ -600,9 +600,12 @@ def test_the_dashboard_shows_the_wait_and_a_cancelled_job_sends_no_more(client, 
         future = client.compute(result)
         until(lambda: store.in_flight == 2 and shows_wait())
         future.cancel()
-        client.submit(abs, -1, pure=False).result()
+        # Both reads finish, and their tasks have been told to begin no further call.
+        until(lambda: len(client._session.finishing.refresh()) == 2)
     finally:
         released.set()
+    client._session.finishing.wait_for(lambda _: True)
+    client.submit(abs, -1, pure=False, priority=-1).result()
     until(lambda: store.in_flight == 0)
     assert len(store.requests) == 2
     assert not (store.folder / "ran").exists()

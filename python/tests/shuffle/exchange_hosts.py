@@ -2,7 +2,8 @@
 
     unshare --map-root-user --net --mount python exchange_hosts.py PROGRAM FOLDER [SIZE_OF_EACH_DISK]
 
-Each host is a network namespace, so that the workers share no memory. With a size, they spill to a tmpfs of that size.
+Each host is a network namespace, so that the workers share no memory. With a size, they spill to a tmpfs of that size,
+and the small exchange comes second, to show that the cluster still works.
 """
 
 from __future__ import annotations
@@ -98,7 +99,11 @@ def main(program: str, folder: str, disk_size: str | None = None) -> None:
         hosts += [start_worker(nodes, number, disk_size) for number in range(WORKERS)]
         with nodes.client() as client:
             client.wait_for_workers(WORKERS, timeout=TIMEOUT_SECONDS)
-            figures = {name: measure(nodes, client, name, count) for name, count in [("large", SOURCES), ("small", 3)]}
+            # The allocator returns memory after a delay, so the small exchange may spill if it follows the large one.
+            exchanges = [("small", 3), ("large", SOURCES)]
+            if disk_size:
+                exchanges.reverse()
+            figures = {name: measure(nodes, client, name, sources) for name, sources in exchanges}
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
             token = str(client.dashboard_link).partition("#token=")[2]
             opener.addheaders.append(("Authorization", f"Bearer {token}"))

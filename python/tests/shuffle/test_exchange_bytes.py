@@ -43,7 +43,7 @@ def figures(program, folder):
 
 
 def test_each_byte_is_sent_once_and_spilled_at_most_once(figures):
-    large, counters = figures["large"], figures["counters"][0]
+    large, counters = figures["large"], figures["counters"][1]
     nbytes = large["nbytes"]
     remote_bytes = nbytes * (WORKERS - 1) / WORKERS
     assert large["outcome"] is True
@@ -56,12 +56,12 @@ def test_each_byte_is_sent_once_and_spilled_at_most_once(figures):
 
 def test_nothing_is_spilled_if_the_data_fits(figures):
     assert figures["small"]["outcome"] is True
-    assert figures["counters"][1]["spilled_bytes"] == 0
+    assert figures["counters"][0]["spilled_bytes"] == 0
     assert figures["small"]["written"] < 1_000_000
 
 
 def test_the_dashboard_and_the_report_show_each_exchange(figures, folder):
-    large, small = figures["dashboard"]
+    small, large = figures["dashboard"]
     assert (large["sources"], large["partitions"], large["partitions_loaded"]) == (SOURCES, BUNDLES, BUNDLES)
     assert large["nbytes"] == pytest.approx(figures["large"]["nbytes"], rel=0.01)
     assert large["median"] <= large["largest"] == pytest.approx(large["nbytes"] / BUNDLES, rel=0.01)
