@@ -99,6 +99,9 @@ impl NodeHandle {
     /// The address of the actor that holds a name. If none does, this node claims the name, and starts the actor if it
     /// wins. So of all concurrent calls in the cluster, only one runs its `create_actor`.
     ///
+    /// Call this for each request: the node caches where the names are. If the holder on another node turns out to have
+    /// ended before it got the address's first message, the address repeats this call. It keeps `create_actor` until then.
+    ///
     /// Nobody restarts the actor after its end or the loss of its node. So a `send` to this address does not wait while
     /// the name is free: it fails with [`RemoteError::NotHeld`], and the next call of this function starts a new actor.
     /// The actor is stopped if it loses its name, as after a partition, or if that is unregistered.
@@ -111,8 +114,9 @@ impl NodeHandle {
         threads: Threads,
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> Result<RemoteAddr<A>, StartError> {
-        let start = |mailbox, lease| self.threads.start(Some(threads), mailbox, Some(lease), create_actor);
-        self.actors().lookup_or_start(name.into(), || !self.leader_health.is_leaving(), start).await
+        let (actor_threads, leader_health) = (self.threads.clone(), self.leader_health.clone());
+        let start = move |mailbox, lease| actor_threads.start(Some(threads), mailbox, Some(lease), create_actor);
+        self.actors().lookup_or_start(name.into(), move || !leader_health.is_leaving(), start).await
     }
 
     /// As [`Node::actors`](super::Node::actors).

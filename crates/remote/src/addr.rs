@@ -22,7 +22,8 @@ use crate::protocol::end_reason::{EndReason, Ended};
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::wire::ActorId;
 use crate::recipient::RemoteRecipient;
-use crate::routing::route::{Address, Purpose, SerializedAddr};
+use crate::routing::pending_start::PendingStartSlot;
+use crate::routing::route::{Address, Purpose, Route, SerializedAddr};
 use crate::routing::sending::DEFAULT_TIMEOUT;
 
 /// The address of an actor of type `A`, on this node or another. It is cheap to clone. It can be part of a message or
@@ -80,9 +81,9 @@ impl<A: Actor> RemoteAddr<A> {
     }
 
     /// Marks a new address, which has no clones yet.
-    pub(crate) fn on_demand(mut self) -> RemoteAddr<A> {
+    pub(crate) fn on_demand(mut self, route: Option<Route>, pending_start: Option<PendingStartSlot>) -> RemoteAddr<A> {
         if let Some(address) = Arc::get_mut(&mut self.address) {
-            address.is_on_demand = true;
+            address.set_on_demand(route, pending_start);
         }
         self
     }

@@ -10,7 +10,7 @@ use starling_core::ids::TaskId;
 use starling_runtime::mesh::{BlockStore, Link, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Role};
 use starling_runtime::value::Encoded;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate as starling_remote;
 use crate::RemoteMessage;
@@ -18,6 +18,7 @@ use crate::actors::Actors;
 use crate::addr::RemoteAddr;
 use crate::error::RemoteError;
 use crate::flow::tells::LostTells;
+use crate::links::peer::RemotePeer;
 use crate::protocol::message::MessageDef;
 use crate::protocol::message_type::MessageType;
 use crate::protocol::wire::{NoReply, TARGETS_MAX, ToHost, WINDOW};
@@ -29,7 +30,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 #[remote(Echo, version = 2, crate = starling_remote)]
 struct Ping(u64);
 
-struct Echo;
+pub(crate) struct Echo;
 
 impl Actor for Echo {
     type Context = Context<Echo>;
@@ -66,6 +67,15 @@ async fn start_mesh() -> (Mesh, mpsc::Receiver<MeshEvent>) {
     Mesh::start(config, Arc::new(NoBlocks)).await.unwrap()
 }
 
+pub(crate) async fn wait_until(condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(3 * TEST_TIMEOUT, polling).await.unwrap();
+}
+
 async fn next_link(events: &mut mpsc::Receiver<MeshEvent>) -> Link {
     loop {
         if let MeshEvent::Link { link, .. } = timeout(TEST_TIMEOUT, events.recv()).await.unwrap().unwrap() {
@@ -75,7 +85,7 @@ async fn next_link(events: &mut mpsc::Receiver<MeshEvent>) -> Link {
 }
 
 /// Starts a node that only hosts actors.
-async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
+pub(crate) async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
     let (mesh, mut events) = start_mesh().await;
     let actors = Actors::new(mesh.clone(), Bytes::from_static(b"actors"));
     tokio::spawn({
@@ -98,11 +108,11 @@ async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
 #[actix::test]
 async fn a_message_of_another_version_or_shape_is_refused_by_name() {
     let (mesh, host_actors) = node(None).await;
-    let (_other, sender_actors) = node(Some(&mesh)).await;
+    let (other, sender_actors) = node(Some(&mesh)).await;
     let addr = host_actors.register("echo", Echo.start()).await.unwrap();
     let hosted = host_actors.named("echo").unwrap();
     // A link defines a Rust type only once, so each definition gets a link of its own.
-    let target = || sender_actors.target(addr.node(), hosted.id).unwrap();
+    let target = || RemotePeer::open(other.clone(), addr.node(), Bytes::new()).target(hosted.id).unwrap();
     // As in protocol 14, no second hash follows the layout.
     let defined_as = |def| MessageType { def, layout: || &[0], ..MessageType::of::<Ping>() };
     let ask_with = async |def, payload: &[u8]| {
@@ -213,4 +223,18 @@ async fn a_message_that_is_lost_with_its_link_is_reported_although_the_actor_is_
     };
     let outcome = addr.tell(Ping(2)).await;
     assert!(matches!(outcome, Err(RemoteError::Undelivered { messages: 1, .. })), "{outcome:?}");
+}
+
+#[actix::test]
+async fn a_link_outlives_its_last_address_and_closes_once_it_is_idle() {
+    let (mesh, host_actors) = node(None).await;
+    let (_other, actors) = node(Some(&mesh)).await;
+    host_actors.register("echo", Echo.start()).await.unwrap();
+    let echo = actors.lookup::<Echo>("echo").await.unwrap();
+    echo.send(Ping(0)).await.unwrap();
+    let link = Arc::downgrade(&actors.peer(mesh.node()));
+
+    drop(echo);
+    assert!(link.upgrade().is_some_and(|link| Arc::ptr_eq(&link, &actors.peer(mesh.node()))));
+    wait_until(|| link.strong_count() == 0 && host_actors.reply_queues().is_empty()).await;
 }

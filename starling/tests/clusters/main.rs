@@ -27,6 +27,7 @@ mod remote;
 mod remote_cycles;
 mod remote_delivery;
 mod remote_layouts;
+mod route_cache;
 mod snapshots;
 mod spawning;
 mod stored_answers;

@@ -177,6 +177,22 @@ async fn the_actors_of_an_isolated_leader_pause_before_their_successors_start() 
 }
 
 #[tokio::test]
+async fn a_cached_route_to_an_isolated_node_gives_way_to_the_successor() {
+    let (cluster, [_, host, other]) = three_voters().await;
+    let (name, caller) = ("cached", cluster.node(other));
+    start_witness(cluster.node(host), name).await.unwrap();
+    start_witness(caller, name).await.unwrap().send(Work(0)).await.unwrap();
+
+    cluster.isolate(host);
+    eventually(async || {
+        let Some(holder) = start_witness(caller, name).await else { return false };
+        holder.send(Work(0)).deadline(Duration::from_millis(300)).await.is_ok() && holder.node() == caller.id()
+    })
+    .await;
+    assert_one_change_of_holder(name, cluster.node(host).id());
+}
+
+#[tokio::test]
 async fn the_timers_of_a_paused_actor_do_not_fire_when_its_node_shuts_down() {
     let (mut cluster, [_, host, other]) = three_voters().await;
     let (names, host_id) = (["leaving spawned timer", "leaving started timer"], cluster.node(host).id());

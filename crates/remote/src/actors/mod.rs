@@ -41,6 +41,7 @@ use crate::hosting::snapshots::Snapshots;
 use crate::hosting::table::ActorTable;
 use crate::hosting::totals::ActorSeries;
 use crate::links::peer::{LinkLost, RemotePeer, RemoteTarget};
+use crate::links::route_cache::RouteCache;
 use crate::mailbox::metrics::{ActorMetrics, restart_sampling};
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::{ActorId, LINK_TERMS, ToHost};
@@ -69,6 +70,7 @@ struct ActorsShared {
     waits: Waits,
     snapshots: Snapshots,
     send_orders: SendOrders,
+    routes: RouteCache,
     peers: Mutex<HashMap<NodeId, Weak<RemotePeer>>>,
     /// The queues of the links that other nodes have opened.
     reply_queues: Mutex<Vec<Weak<SendQueue>>>,
@@ -125,6 +127,7 @@ impl Actors {
             waits: Actors::create_waits(shared.clone()),
             snapshots: Snapshots::default(),
             send_orders: SendOrders::default(),
+            routes: RouteCache::new(Handle::current()),
             peers: Mutex::default(),
             reply_queues: Mutex::default(),
             directory: OnceLock::new(),
@@ -207,6 +210,7 @@ impl Actors {
     pub fn close(&self) {
         self.shared.is_closed.store(true, Ordering::Release);
         self.shared.table.clear();
+        self.shared.routes.clear();
         self.peers().clear();
     }
 
@@ -312,6 +316,10 @@ impl Actors {
         &self.shared.table
     }
 
+    pub(crate) fn routes(&self) -> &RouteCache {
+        &self.shared.routes
+    }
+
     pub(crate) fn waits(&self) -> &Waits {
         &self.shared.waits
     }
@@ -361,10 +369,17 @@ impl Actors {
     }
 
     pub(crate) fn target(&self, node: NodeId, actor: ActorId) -> Result<Arc<RemoteTarget>, LinkLost> {
-        if !self.shared.mesh.may_be_up(node) {
+        if !self.may_be_up(node) {
             return Err(LinkLost("it has left the mesh, or does not answer".into()));
         }
-        self.peer(node).target(actor)
+        let peer = self.peer(node);
+        peer.linger(self.runtime());
+        peer.target(actor)
+    }
+
+    /// Returns whether the node is a member of the mesh, or may be a client.
+    pub(crate) fn may_be_up(&self, node: NodeId) -> bool {
+        self.shared.mesh.may_be_up(node)
     }
 
     /// Returns whether the node is a live member of the mesh.

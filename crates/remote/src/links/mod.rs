@@ -2,4 +2,6 @@
 
 mod bindings;
 pub(crate) mod busy_poll;
+mod lingering;
 pub(crate) mod peer;
+pub(crate) mod route_cache;

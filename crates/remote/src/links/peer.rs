@@ -1,7 +1,7 @@
 //! The sending side of a link, which carries messages to the actors of another node.
 //!
-//! A [`RemotePeer`] lasts while its link is open and an address uses it. When the link breaks, its unhandled
-//! messages are reported as lost, and the next use of an address opens a new link.
+//! A [`RemotePeer`] lasts while its link is open and an address uses it, and then [lingers](super::lingering). When the
+//! link breaks, its unhandled messages are reported as lost, and the next use of an address opens a new link.
 
 use std::any::TypeId;
 use std::pin::pin;
@@ -19,7 +19,7 @@ use starling_core::protocol::V16;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::deadlock::graph::WaitKind;
 use crate::deadlock::waits::Waits;
@@ -28,6 +28,7 @@ use crate::flow::send_queue::{Closed, SendQueue};
 use crate::flow::tells::LostTells;
 use crate::links::bindings::Bindings;
 use crate::links::busy_poll::ReplyPoller;
+use crate::links::lingering::Lingering;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::layout::LAYOUT_BYTES_MAX;
 use crate::protocol::message::MessageDef;
@@ -50,6 +51,9 @@ pub(crate) struct RemotePeer {
     pub(crate) poller: ReplyPoller,
     /// True if the link was ever open. If not, no message has left this node.
     was_open: AtomicBool,
+    pub(super) lingering: Lingering,
+    /// The latest time at or after which the node is known to have held the lease of its names.
+    lease_shown_at: Mutex<Option<Instant>>,
     send_queue: Arc<SendQueue>,
     bindings: Bindings<RemoteTarget>,
     state: Mutex<RemotePeerState>,
@@ -148,6 +152,8 @@ impl RemotePeer {
             node,
             poller: ReplyPoller::default(),
             was_open: AtomicBool::new(false),
+            lingering: Lingering::default(),
+            lease_shown_at: Mutex::new(None),
             send_queue: send_queue.clone(),
             bindings: Bindings::new(send_queue.clone()),
             state: Mutex::new(state),
@@ -198,6 +204,17 @@ impl RemotePeer {
     /// Returns whether the node may have received any of the queued messages.
     pub(crate) fn was_open(&self) -> bool {
         self.was_open.load(Ordering::Acquire)
+    }
+
+    /// Notes that a named actor of the node has answered a request that was made after this time. It has checked its
+    /// lease before the handler, and one lease covers all names of a node.
+    pub(crate) fn note_lease(&self, time: Instant) {
+        let mut shown_at = self.lease_shown_at.lock();
+        *shown_at = (*shown_at).max(Some(time));
+    }
+
+    pub(crate) fn lease_shown_at(&self) -> Option<Instant> {
+        *self.lease_shown_at.lock()
     }
 
     pub(crate) fn lost(&self) -> Option<LinkLost> {
@@ -442,18 +459,20 @@ impl RemoteTarget {
     /// Asks the actor's node once whether it still takes messages under its name, and marks it as gone if not. The
     /// directory goes on naming an actor that drains, and a tell to that would be lost.
     pub(crate) async fn confirm(&self, runtime: &Handle, name: &str) {
-        let ask = async || {
-            let holder = self.peer.request::<Option<ActorInfo>>(|ask| ToHost::WhoIs { ask, name });
-            let holder = {
-                // The caller of a tell need not have a runtime.
-                let _entered = runtime.enter();
-                timeout(CONFIRMATION_TIMEOUT, holder)
-            };
-            if matches!(holder.await, Ok(Ok(holder)) if holder.as_ref().map(|info| info.actor) != Some(self.actor)) {
-                self.is_gone.store(true, Ordering::Release);
-            }
+        self.confirmed.get_or_init(|| self.ask_for_confirmation(runtime, name)).await;
+    }
+
+    /// As [`confirm`](RemoteTarget::confirm), even if the node was asked before.
+    pub(crate) async fn ask_for_confirmation(&self, runtime: &Handle, name: &str) {
+        let holder = self.peer.request::<Option<ActorInfo>>(|ask| ToHost::WhoIs { ask, name });
+        let holder = {
+            // The caller of a tell need not have a runtime.
+            let _entered = runtime.enter();
+            timeout(CONFIRMATION_TIMEOUT, holder)
         };
-        self.confirmed.get_or_init(ask).await;
+        if matches!(holder.await, Ok(Ok(holder)) if holder.as_ref().map(|info| info.actor) != Some(self.actor)) {
+            self.is_gone.store(true, Ordering::Release);
+        }
     }
 
     pub(crate) fn is_confirmed(&self) -> bool {

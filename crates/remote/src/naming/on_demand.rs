@@ -1,19 +1,29 @@
 //! Looks a name up, or else claims it and starts its actor.
 //!
 //! The claim is made for an empty mailbox. Its actor is created only once the claim has won.
+//!
+//! A holder on another node is [cached](crate::links::route_cache). It may have ended, so its address can
+//! [repeat the call](crate::routing::pending_start).
 
+use std::any::type_name;
 use std::io;
+use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::dev::channel::{self, AddressReceiver};
 use actix::{Actor, Addr, Context};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use starling_core::directory::Holder;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::Actors;
 use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
 use crate::mailbox::pausing::ActorLease;
+use crate::routing::pending_start::{PendingStart, RepeatStart};
+use crate::routing::route::Route;
 
 /// actix's default.
 pub const MAILBOX_CAPACITY: usize = 16;
@@ -43,38 +53,33 @@ impl Actors {
     pub async fn lookup_or_start<A: Actor<Context = Context<A>>>(
         &self,
         name: String,
-        may_start: impl Fn() -> bool,
-        start: impl FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()>,
+        may_start: impl Fn() -> bool + Send + Sync + 'static,
+        start: impl FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()> + Send + 'static,
     ) -> Result<RemoteAddr<A>, StartError> {
-        let deadline = Instant::now() + CONTENTION_TIMEOUT;
-        let mut has_lost = false;
-        loop {
-            match self.lookup_running::<A>(name.clone()).await {
-                Ok(addr) if self.has_ended_here(&addr) => {}
-                // The holder's node seems to be lost. A claim waits for the end of its lease.
-                Ok(addr) if !has_lost && !self.is_member(addr.location().0) => {}
-                Err(RemoteError::NotHeld { .. }) => {}
-                found => return Ok(found?.on_demand()),
-            }
-            if !may_start() {
-                return Err(RemoteError::Closed.into());
-            }
-            if std::mem::replace(&mut has_lost, true) {
-                sleep(RETRY_INTERVAL).await;
-            }
-            let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
-            match self.register(name.clone(), Addr::new(sender)).await {
-                // Nothing is awaited from here on, so a cancelled call leaves no name without an actor.
-                Ok(addr) => {
-                    // The name may be lost already.
-                    let Some(hosted) = self.hosted(addr.location().1) else { continue };
-                    hosted.status.is_on_demand.store(true, Ordering::Release);
-                    let lease = ActorLease { status: Some(hosted.status.clone()) };
-                    return start(mailbox, lease).map(|()| addr.on_demand()).map_err(StartError::Thread);
-                }
-                Err(RegisterError::NameTaken { .. }) if Instant::now() < deadline => {}
-                Err(error) => return Err(error.into()),
-            }
+        self.check_open()?;
+        if let Some(hosted) = self.named(&name).filter(|hosted| hosted.type_name == type_name::<A>()) {
+            let addr = RemoteAddr::new(self, Some(name), self.node(), hosted.id);
+            return Ok(addr.on_demand(Some(Route::Local(hosted)), None));
+        }
+        let call = Box::new(StartCall { may_start, start: Mutex::new(Some(start)), actor: PhantomData });
+        let called_at = Instant::now();
+        let cached = self.routes().get(&name, type_name::<A>(), called_at);
+        if let Some(target) = cached.filter(|target| self.may_be_up(target.location().0)) {
+            let (node, actor) = target.location();
+            let addr = RemoteAddr::new(self, Some(name), node, actor);
+            return Ok(addr.on_demand(Some(Route::Remote(target)), Some(PendingStart::slot(call, called_at))));
+        }
+        let addr = call.find_or_start(self, &name).await?;
+        let is_remote = addr.node() != self.node();
+        Ok(addr.on_demand(None, is_remote.then(|| PendingStart::slot(call, called_at))))
+    }
+
+    /// Brings the cache up to date with a lookup that began at `found_at`.
+    fn cache_holder<A: Actor>(&self, name: &str, found: Option<&RemoteAddr<A>>, found_at: Instant) {
+        let location = found.map(RemoteAddr::location).filter(|(node, _)| *node != self.node());
+        match location.and_then(|(node, actor)| self.target(node, actor).ok()) {
+            Some(target) => self.routes().insert(name, type_name::<A>(), target, found_at),
+            None => self.routes().remove(name),
         }
     }
 
@@ -82,5 +87,88 @@ impl Actors {
     fn has_ended_here<A: Actor>(&self, addr: &RemoteAddr<A>) -> bool {
         let (node, actor) = addr.location();
         node == self.node() && self.hosted(actor).is_none_or(|hosted| !hosted.is_connected())
+    }
+}
+
+/// The arguments of one call of `lookup_or_start`.
+struct StartCall<A, MayStart, Start> {
+    may_start: MayStart,
+    /// `None` once the call has started its actor.
+    start: Mutex<Option<Start>>,
+    actor: PhantomData<fn() -> A>,
+}
+
+impl<A, MayStart, Start> StartCall<A, MayStart, Start>
+where
+    A: Actor<Context = Context<A>>,
+    MayStart: Fn() -> bool + Send + Sync,
+    Start: FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()> + Send,
+{
+    /// Does not read the cache. The box keeps the future of a call small that needs no lookup.
+    fn find_or_start<'a>(
+        &'a self,
+        actors: &'a Actors,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<RemoteAddr<A>, StartError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + CONTENTION_TIMEOUT;
+            let mut has_lost = false;
+            loop {
+                let asked_at = Instant::now();
+                let found = actors.lookup_running::<A>(name.to_owned()).await;
+                actors.cache_holder(name, found.as_ref().ok(), asked_at);
+                match found {
+                    Ok(addr) if actors.has_ended_here(&addr) => {}
+                    // The holder's node seems to be lost. A claim waits for the end of its lease.
+                    Ok(addr) if !has_lost && !actors.is_member(addr.location().0) => {}
+                    Err(RemoteError::NotHeld { .. }) => {}
+                    found => return Ok(found?),
+                }
+                if !(self.may_start)() {
+                    return Err(RemoteError::Closed.into());
+                }
+                if std::mem::replace(&mut has_lost, true) {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                match self.claim_and_start(actors, name).await {
+                    Ok(Some(addr)) => return Ok(addr),
+                    Ok(None) => {}
+                    Err(StartError::Register(RegisterError::NameTaken { .. })) if Instant::now() < deadline => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        })
+    }
+
+    /// `None` if the name was won, and is lost already.
+    async fn claim_and_start(&self, actors: &Actors, name: &str) -> Result<Option<RemoteAddr<A>>, StartError> {
+        let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
+        let addr = actors.register(name, Addr::new(sender)).await?;
+        // Nothing is awaited from here on, so a cancelled call leaves no name without an actor.
+        let Some(hosted) = actors.hosted(addr.location().1) else { return Ok(None) };
+        hosted.status.is_on_demand.store(true, Ordering::Release);
+        actors.routes().remove(name);
+        // A concurrent repetition may have started the actor, which has ended since.
+        let start = self.start.lock().take();
+        let start = start.ok_or_else(|| RemoteError::NotHeld { name: name.to_owned(), problem: None })?;
+        start(mailbox, ActorLease { status: Some(hosted.status.clone()) }).map_err(StartError::Thread)?;
+        Ok(Some(addr))
+    }
+}
+
+impl<A, MayStart, Start> RepeatStart for StartCall<A, MayStart, Start>
+where
+    A: Actor<Context = Context<A>>,
+    MayStart: Fn() -> bool + Send + Sync,
+    Start: FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()> + Send,
+{
+    fn repeat<'a>(&'a self, actors: &'a Actors, name: &'a str) -> BoxFuture<'a, Result<Holder, RemoteError>> {
+        Box::pin(async move {
+            match self.find_or_start(actors, name).await.map(|addr| addr.location()) {
+                Ok((node, actor)) => Ok(Holder { node, actor, type_name: type_name::<A>().to_owned() }),
+                Err(StartError::Lookup(error)) => Err(error),
+                Err(error) => Err(RemoteError::NotHeld { name: name.to_owned(), problem: Some(error.to_string()) }),
+            }
+        })
     }
 }

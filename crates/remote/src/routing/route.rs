@@ -25,6 +25,7 @@ use crate::mailbox::receipt::{FlowControl, Receipt};
 use crate::mailbox::status::HostedStatus;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::{ActorId, NoReply};
+use crate::routing::pending_start::PendingStartSlot;
 
 /// The pause before a name without a holder is looked up again.
 pub(crate) const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -38,7 +39,9 @@ pub(crate) struct Address {
     /// The type that a holder of the name must have. `None` if any will do.
     actor_type: Option<&'static str>,
     /// True if the name gets its next holder only when somebody calls `lookup_or_start`, so that none is waited for.
-    pub(crate) is_on_demand: bool,
+    pub(super) is_on_demand: bool,
+    /// Set if `lookup_or_start` has found the holder on another node.
+    pub(super) pending_start: Option<PendingStartSlot>,
     /// The node that sends. Unset in an address that was decoded outside of a message or task.
     actors: OnceLock<Actors>,
     /// Set by the first call.
@@ -138,12 +141,23 @@ impl Address {
             name,
             actor_type,
             is_on_demand: false,
+            pending_start: None,
             actors: actors.map_or_else(OnceLock::new, OnceLock::from),
             order: OnceLock::new(),
             lost: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
             state: Mutex::new(AddressState { location: (node, actor), route, local_tells: None, told_targets: vec![] }),
         })
+    }
+
+    /// Marks a new address as one from `lookup_or_start`, which may know the route already.
+    pub(crate) fn set_on_demand(&mut self, route: Option<Route>, pending_start: Option<PendingStartSlot>) {
+        (self.is_on_demand, self.pending_start) = (true, pending_start);
+        self.state.get_mut().route = match route {
+            Some(Route::Local(hosted)) => CachedRoute::Local(Arc::downgrade(&hosted)),
+            Some(Route::Remote(target)) => CachedRoute::Remote(target),
+            None => CachedRoute::Unknown,
+        };
     }
 
     pub(crate) fn to_serialized(&self) -> SerializedAddr {
@@ -227,7 +241,7 @@ impl Address {
     }
 
     pub(super) async fn resolve_name(&self, name: &str) -> Result<(), RemoteError> {
-        let holder = self.actors()?.find(name).await?;
+        let holder = self.find_holder(name).await?;
         self.move_to(name, (holder.node, holder.actor), &holder.type_name)
     }
 
@@ -363,6 +377,8 @@ impl Address {
 
     /// Waits for the end of the actor that the address leads to now.
     pub(crate) async fn end_reason(&self) -> Result<EndReason, RemoteError> {
+        // Whoever watches an actor does not expect its address to start the next one.
+        self.take_pending_start();
         let (node, actor) = {
             let state = self.state.lock();
             if let CachedRoute::Remote(target) = &state.route

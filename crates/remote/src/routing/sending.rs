@@ -137,6 +137,7 @@ impl Address {
 
     /// The caller has acquired a permit of the actor's window, and room for the payload.
     fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &[u8]) -> Result<(), RemoteError> {
+        self.take_pending_start();
         target.tell(&MessageType::of::<M>(), payload, self.trace::<M>().as_ref()).map_err(|not_sent| match not_sent {
             NotSent::LinkLost(lost) => self.node_lost_error(lost),
             NotSent::Closing => self.stopped_error(),
@@ -244,6 +245,8 @@ impl Address {
                 };
                 if answer == Err(NoReply::NoActor) {
                     *message = Some(request);
+                } else {
+                    self.note_reached(&target, answer.is_ok());
                 }
                 self.decode_answer::<M>(answer)
             }

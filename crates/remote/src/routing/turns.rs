@@ -6,7 +6,6 @@ use tokio::time::sleep;
 use crate::deadlock::graph::WaitKind;
 use crate::error::RemoteError;
 use crate::flow::send_order::{Obstacle, Place};
-use crate::links::peer::RemoteTarget;
 use crate::protocol::wire::ActorId;
 use crate::routing::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
 
@@ -17,7 +16,7 @@ impl Address {
         loop {
             let route = self.route(purpose, place).await?;
             if let (Purpose::Tell, Route::Remote(target), Some(name)) = (purpose, &route, &self.name)
-                && !target.is_confirmed()
+                && self.needs_confirmation(target)
             {
                 place.keep_during(Box::pin(self.confirm(target, name))).await?;
             }
@@ -35,12 +34,6 @@ impl Address {
                 Box::pin(self.wait_for_turn(place, obstacle, location, is_own_actor)).await?;
             }
         }
-    }
-
-    /// Fails if the holder of the address's name takes no more messages.
-    async fn confirm(&self, target: &RemoteTarget, name: &str) -> Result<(), RemoteError> {
-        target.confirm(self.actors()?.runtime(), name).await;
-        if target.is_gone() { Err(self.stopped_error()) } else { Ok(()) }
     }
 
     /// A wait behind calls that wait for the actor's window is a wait for that window, and so may close a cycle.
