@@ -113,7 +113,7 @@ impl Handler<Checkout> for Cart {
 
 starling::entity!(durable Cart: Add, List, Transfer, Receive, Checkout);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Order {
     user: String,
     items: Vec<String>,

@@ -1,6 +1,10 @@
 //! Publish and subscribe.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use futures::StreamExt;
+use futures::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
 use starling::entities::EntityError;
 
 use crate::common::two_nodes;
@@ -47,4 +51,36 @@ async fn a_subscription_is_a_stream_that_ends_with_its_node() {
 
     let (rest, ()) = tokio::join!(numbers.count(), handle.shutdown());
     assert_eq!(rest, 0);
+}
+
+static DECODED_QUOTES: AtomicU64 = AtomicU64::new(0);
+
+/// Counts how often it is decoded.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "u32")]
+struct Quote(u32);
+
+impl From<u32> for Quote {
+    fn from(price: u32) -> Quote {
+        DECODED_QUOTES.fetch_add(1, Ordering::SeqCst);
+        Quote(price)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_node_decodes_a_message_once_for_all_its_subscribers() {
+    let (first, second, _directory) = two_nodes().await;
+    let topics = [&first, &second].map(|node| node.entities().topic::<Quote>("quotes"));
+    let subscriptions = try_join_all((0..20).map(|number| topics[number % 2].subscribe())).await.unwrap();
+    let read = |subscription: starling::entities::Subscription<Quote>| subscription.take(100).collect::<Vec<_>>();
+    let readers: Vec<_> = subscriptions.into_iter().map(read).map(tokio::spawn).collect();
+
+    for price in 0..100 {
+        first.entities().topic::<u32>("quotes").publish(&price).await.unwrap();
+    }
+    let expected: Vec<_> = (0..100).map(|price| Ok(Quote(price))).collect();
+    for received in join_all(readers).await {
+        assert_eq!(received.unwrap(), expected);
+    }
+    assert_eq!(DECODED_QUOTES.load(Ordering::SeqCst), 200);
 }

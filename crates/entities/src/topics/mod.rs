@@ -1,7 +1,11 @@
 //! Publish and subscribe. Each node announces a bit filter of its topics, which the coordinator gives to all nodes. A
-//! publisher sends once to each node whose filter matches, and that node copies the message to its subscribers.
+//! publisher sends once to each node whose filter matches, and that node decodes the message once for its
+//! subscribers.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod ring;
+
+use std::any::Any;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -10,7 +14,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -20,6 +23,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use self::ring::{AnyRing, Reader, Ring};
 use crate::codec;
 use crate::entity_ref::DEADLINE_DEFAULT;
 use crate::error::EntityError;
@@ -31,9 +35,6 @@ use crate::wire::{ToCoordinator, ToHost};
 
 /// The size of a filter.
 pub(crate) const FILTER_BYTES: usize = 1024;
-/// The bounds of a subscriber's queue, beyond which its oldest messages are dropped.
-const QUEUE_MESSAGES_MAX: usize = 16_384;
-const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The backlog of a link at which a publisher waits, and how long it waits before it drops the message for that node.
 const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,15 +62,20 @@ impl<M: Serialize + DeserializeOwned> Topic<M> {
         async move { publish(&node, &name, payload.map_err(EntityError::Message)?).await }
     }
 
-    /// Subscribes. The subscription gets the messages that any node publishes after this returns.
+    /// Subscribes. The subscription gets the messages that any node publishes after this returns. A node decodes each
+    /// message once, and gives its subscribers clones.
     ///
     /// # Errors
     /// If the node has had no leader for 30 seconds.
-    pub async fn subscribe(&self) -> Result<Subscription<M>, EntityError> {
+    pub async fn subscribe(&self) -> Result<Subscription<M>, EntityError>
+    where
+        M: Clone + Send + Sync + 'static,
+    {
         check_length("the name of the topic", &self.name, KEY_BYTES_MAX)?;
-        let (queue, serial) = self.node.topics.add(&self.name);
-        let closed = Box::pin(self.node.closed.clone().cancelled_owned());
-        let subscription = Subscription { topic: self.clone(), queue, closed };
+        let (reader, serial) = self.node.topics.add(&self.name);
+        // A child token has a lock of its own, for which the subscribers do not compete.
+        let closed = Box::pin(self.node.closed.child_token().cancelled_owned());
+        let subscription = Subscription { reader, registration: Registration(self.clone()), closed };
         let mut confirmed = self.node.topics.confirmed.subscribe();
         with_leader(&self.node, async { drop(confirmed.wait_for(|confirmed| *confirmed >= serial).await) }).await?;
         Ok(subscription)
@@ -92,12 +98,16 @@ impl<M> fmt::Debug for Topic<M> {
 ///
 /// It is also a [`Stream`] of the outcomes of [`recv`](Subscription::recv), which ends when the node stops.
 pub struct Subscription<M> {
-    topic: Topic<M>,
-    queue: Arc<SubscriberQueue>,
+    reader: Reader<M>,
+    /// Is dropped after the reader, so that it finds the ring unused.
+    registration: Registration<M>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl<M: DeserializeOwned> Subscription<M> {
+/// Counts a subscriber in its node's filter until it is dropped.
+struct Registration<M>(Topic<M>);
+
+impl<M: DeserializeOwned + Clone> Subscription<M> {
     /// The next message. Cancel safe.
     ///
     /// # Errors
@@ -109,64 +119,26 @@ impl<M: DeserializeOwned> Subscription<M> {
     }
 }
 
-impl<M: DeserializeOwned> Stream for Subscription<M> {
+impl<M: DeserializeOwned + Clone> Stream for Subscription<M> {
     type Item = Result<M, EntityError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.queue.waker.register(context.waker());
-        match self.queue.pop() {
-            Ok(Some(payload)) => Poll::Ready(Some(codec::decode(&payload).map_err(EntityError::Message))),
-            Ok(None) => self.closed.as_mut().poll(context).map(|()| None),
-            Err(lagged) => Poll::Ready(Some(Err(lagged))),
+        match self.reader.poll_next(context) {
+            Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
+            Poll::Pending => self.closed.as_mut().poll(context).map(|()| None),
         }
     }
 }
 
-impl<M> Drop for Subscription<M> {
+impl<M> Drop for Registration<M> {
     fn drop(&mut self) {
-        self.topic.node.topics.remove(&self.topic.name, &self.queue);
+        self.0.node.topics.remove(&self.0.name);
     }
 }
 
 impl<M> fmt::Debug for Subscription<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Subscription").field(&self.topic.name).finish()
-    }
-}
-
-#[derive(Default)]
-struct SubscriberQueue {
-    state: Mutex<QueueState>,
-    waker: AtomicWaker,
-}
-
-#[derive(Default)]
-struct QueueState {
-    messages: VecDeque<Bytes>,
-    bytes: usize,
-    /// The number of dropped messages that the subscriber has not been told of.
-    dropped: u64,
-}
-
-impl SubscriberQueue {
-    fn push(&self, payload: Bytes) {
-        let mut state = self.state.lock();
-        state.bytes += payload.len();
-        state.messages.push_back(payload);
-        while state.messages.len() > QUEUE_MESSAGES_MAX || state.bytes > QUEUE_BYTES_MAX {
-            state.bytes -= state.messages.pop_front().map_or(0, |oldest| oldest.len());
-            state.dropped += 1;
-        }
-        drop(state);
-        self.waker.wake();
-    }
-
-    fn pop(&self) -> Result<Option<Bytes>, EntityError> {
-        let mut state = self.state.lock();
-        if state.dropped > 0 {
-            return Err(EntityError::Lagged(std::mem::take(&mut state.dropped)));
-        }
-        Ok(state.messages.pop_front().inspect(|payload| state.bytes -= payload.len()))
+        f.debug_tuple("Subscription").field(&self.registration.0.name).finish()
     }
 }
 
@@ -183,7 +155,8 @@ pub(crate) struct Topics {
 
 #[derive(Default)]
 struct LocalSubscribers {
-    queues: HashMap<Arc<str>, Vec<Arc<SubscriberQueue>>>,
+    /// The rings of each topic, one for each type that it is read as.
+    rings: HashMap<Arc<str>, Vec<Arc<dyn AnyRing>>>,
     /// For each set bit of the filter, its number of subscribers and the change that has set it.
     bits: HashMap<usize, (usize, u64)>,
 }
@@ -195,21 +168,28 @@ struct NodeFilter {
 }
 
 impl Topics {
-    /// Adds a subscriber, and returns its queue and the change of the filter that it needs.
-    fn add(&self, name: &Arc<str>) -> (Arc<SubscriberQueue>, u64) {
-        let (mut local, queue) = (self.local.lock(), Arc::default());
-        local.queues.entry(Arc::clone(name)).or_default().push(Arc::clone(&queue));
+    /// Adds a subscriber, and returns its reader and the change of the filter that it needs.
+    fn add<M: Send + Sync + 'static>(&self, name: &Arc<str>) -> (Reader<M>, u64) {
+        let mut local = self.local.lock();
+        let rings = local.rings.entry(Arc::clone(name)).or_default();
+        let of_type = |ring: &Arc<dyn AnyRing>| (Arc::clone(ring) as Arc<dyn Any + Send + Sync>).downcast().ok();
+        let ring = rings.iter().find_map(of_type).unwrap_or_else(|| {
+            let ring = Ring::<M>::new();
+            rings.push(ring.clone());
+            ring
+        });
         let (count, serial) = local.bits.entry(bit_of(name)).or_insert_with(|| (0, self.next_serial()));
         *count += 1;
-        (queue, *serial)
+        (ring.add_reader(), *serial)
     }
 
-    fn remove(&self, name: &str, queue: &Arc<SubscriberQueue>) {
+    /// Removes a subscriber whose reader was dropped.
+    fn remove(&self, name: &str) {
         let mut local = self.local.lock();
-        if let Some(queues) = local.queues.get_mut(name) {
-            queues.retain(|other| !Arc::ptr_eq(other, queue));
-            if queues.is_empty() {
-                local.queues.remove(name);
+        if let Some(rings) = local.rings.get_mut(name) {
+            rings.retain(|ring| ring.has_readers());
+            if rings.is_empty() {
+                local.rings.remove(name);
             }
         }
         let bit = bit_of(name);
@@ -229,7 +209,7 @@ impl Topics {
 
     /// Gives a message to this node's subscribers.
     pub(crate) fn deliver(&self, name: &str, payload: &Bytes) {
-        self.local.lock().queues.get(name).into_iter().flatten().for_each(|queue| queue.push(payload.clone()));
+        self.local.lock().rings.get(name).into_iter().flatten().for_each(|ring| ring.push(payload.clone()));
     }
 
     /// Sends this node's filter to the coordinator whenever it changes. Never returns.
