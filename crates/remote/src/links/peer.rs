@@ -1,7 +1,7 @@
 //! The sending side of a link, which carries messages to the actors of another node.
 //!
-//! A [`RemotePeer`] lasts while its link is open and an address uses it. When the link breaks, its unhandled
-//! messages are reported as lost, and the next use of an address opens a new link.
+//! A [`RemotePeer`] lasts while its link is open and an address uses it, and then [lingers](super::lingering). When the
+//! link breaks, its unhandled messages are reported as lost, and the next use of an address opens a new link.
 
 use std::any::TypeId;
 use std::pin::pin;
@@ -19,15 +19,16 @@ use starling_core::protocol::V16;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::deadlock::graph::WaitKind;
 use crate::deadlock::waits::Waits;
 use crate::flow::byte_window::ByteWindow;
-use crate::flow::send_queue::{Closed, SendQueue};
+use crate::flow::send_queue::{Closed, SendQueue, Urgency};
 use crate::flow::tells::LostTells;
 use crate::links::bindings::Bindings;
 use crate::links::busy_poll::ReplyPoller;
+use crate::links::lingering::Lingering;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::layout::LAYOUT_BYTES_MAX;
 use crate::protocol::message::MessageDef;
@@ -50,6 +51,9 @@ pub(crate) struct RemotePeer {
     pub(crate) poller: ReplyPoller,
     /// True if the link was ever open. If not, no message has left this node.
     was_open: AtomicBool,
+    pub(super) lingering: Lingering,
+    /// The latest time at or after which the node is known to have held the lease of its names.
+    lease_shown_at: Mutex<Option<Instant>>,
     send_queue: Arc<SendQueue>,
     bindings: Bindings<RemoteTarget>,
     state: Mutex<RemotePeerState>,
@@ -61,6 +65,25 @@ struct RemotePeerState {
     requests: Slab<PendingRequest>,
     /// The reason why the link is closed. `None` while it is open.
     lost: Option<Arc<str>>,
+}
+
+impl RemotePeerState {
+    /// Gives a request the number with which `queue` sends it.
+    fn add_request(
+        &mut self,
+        request: PendingRequest,
+        queue: impl FnOnce(u32) -> Result<(), Closed>,
+    ) -> Result<(), LinkLost> {
+        if let Some(reason) = &self.lost {
+            return Err(LinkLost(reason.clone()));
+        }
+        let ask = self.requests.insert(request);
+        if let Err(Closed) = queue(ask as u32) {
+            self.requests.remove(ask);
+            return Err(LinkLost::closed());
+        }
+        Ok(())
+    }
 }
 
 /// An in-flight request.
@@ -148,6 +171,8 @@ impl RemotePeer {
             node,
             poller: ReplyPoller::default(),
             was_open: AtomicBool::new(false),
+            lingering: Lingering::default(),
+            lease_shown_at: Mutex::new(None),
             send_queue: send_queue.clone(),
             bindings: Bindings::new(send_queue.clone()),
             state: Mutex::new(state),
@@ -198,6 +223,17 @@ impl RemotePeer {
     /// Returns whether the node may have received any of the queued messages.
     pub(crate) fn was_open(&self) -> bool {
         self.was_open.load(Ordering::Acquire)
+    }
+
+    /// Notes that a named actor of the node has answered a request that was made after this time. It has checked its
+    /// lease before the handler, and one lease covers all names of a node.
+    pub(crate) fn note_lease(&self, time: Instant) {
+        let mut shown_at = self.lease_shown_at.lock();
+        *shown_at = (*shown_at).max(Some(time));
+    }
+
+    pub(crate) fn lease_shown_at(&self) -> Option<Instant> {
+        *self.lease_shown_at.lock()
     }
 
     pub(crate) fn lost(&self) -> Option<LinkLost> {
@@ -282,15 +318,7 @@ impl RemotePeer {
         request: PendingRequest,
         item: impl FnOnce(u32) -> ToHost<'a>,
     ) -> Result<(), LinkLost> {
-        if let Some(reason) = &state.lost {
-            return Err(LinkLost(reason.clone()));
-        }
-        let ask = state.requests.insert(request);
-        if let Err(Closed) = self.send_queue.queue_now(&item(ask as u32)) {
-            state.requests.remove(ask);
-            return Err(LinkLost::closed());
-        }
-        Ok(())
+        state.add_request(request, |ask| self.send_queue.queue_now(&item(ask)))
     }
 
     /// Locks the state for a message of this type. The layout of a new type is computed first, since that runs the
@@ -442,18 +470,20 @@ impl RemoteTarget {
     /// Asks the actor's node once whether it still takes messages under its name, and marks it as gone if not. The
     /// directory goes on naming an actor that drains, and a tell to that would be lost.
     pub(crate) async fn confirm(&self, runtime: &Handle, name: &str) {
-        let ask = async || {
-            let holder = self.peer.request::<Option<ActorInfo>>(|ask| ToHost::WhoIs { ask, name });
-            let holder = {
-                // The caller of a tell need not have a runtime.
-                let _entered = runtime.enter();
-                timeout(CONFIRMATION_TIMEOUT, holder)
-            };
-            if matches!(holder.await, Ok(Ok(holder)) if holder.as_ref().map(|info| info.actor) != Some(self.actor)) {
-                self.is_gone.store(true, Ordering::Release);
-            }
+        self.confirmed.get_or_init(|| self.ask_for_confirmation(runtime, name)).await;
+    }
+
+    /// As [`confirm`](RemoteTarget::confirm), even if the node was asked before.
+    pub(crate) async fn ask_for_confirmation(&self, runtime: &Handle, name: &str) {
+        let holder = self.peer.request::<Option<ActorInfo>>(|ask| ToHost::WhoIs { ask, name });
+        let holder = {
+            // The caller of a tell need not have a runtime.
+            let _entered = runtime.enter();
+            timeout(CONFIRMATION_TIMEOUT, holder)
         };
-        self.confirmed.get_or_init(ask).await;
+        if matches!(holder.await, Ok(Ok(holder)) if holder.as_ref().map(|info| info.actor) != Some(self.actor)) {
+            self.is_gone.store(true, Ordering::Release);
+        }
     }
 
     pub(crate) fn is_confirmed(&self) -> bool {
@@ -512,11 +542,11 @@ impl RemoteTarget {
         Some(())
     }
 
-    /// Sends a one-way message. The caller has acquired a permit of the window.
+    /// Sends a one-way message, and may take its payload. The caller has acquired a permit of the window.
     pub(crate) fn tell(
         &self,
         message_type: &MessageType,
-        payload: &[u8],
+        payload: &mut Vec<u8>,
         trace: Option<&Trace>,
     ) -> Result<(), NotSent> {
         let mut state = self.peer.lock_for(message_type);
@@ -528,26 +558,27 @@ impl RemoteTarget {
         }
         let message = self.peer.announce(&mut state, message_type, trace);
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
-        let queued = self.peer.send_queue.queue(&ToHost::Tell { target: self.index, message, payload });
-        if queued.is_err() {
+        let item = ToHost::Tell { target: self.index, message, payload: &[] };
+        if self.peer.send_queue.queue_with_payload(Urgency::Soon, &item, payload).is_err() {
             self.unconfirmed.fetch_sub(1, Ordering::AcqRel);
             return Err(NotSent::LinkLost(LinkLost::closed()));
         }
         Ok(())
     }
 
-    /// Sends a request. The caller has acquired a permit of the window, which the reply releases.
+    /// Sends a request, and may take its payload. The caller has acquired a permit of the window, which the reply releases.
     pub(crate) fn ask(
         self: &Arc<RemoteTarget>,
         message_type: &MessageType,
-        payload: &[u8],
+        payload: &mut Vec<u8>,
         trace: Option<&Trace>,
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let (answer_tx, answer_rx) = oneshot::channel();
         let (target, request) = (self.index, PendingRequest::Actor(answer_tx, Arc::downgrade(self)));
         let mut state = self.peer.lock_for(message_type);
         let message = self.peer.announce(&mut state, message_type, trace);
-        self.peer.send_request(&mut state, request, |ask| ToHost::Ask { target, message, ask, payload })?;
+        let item = |ask| ToHost::Ask { target, message, ask, payload: &[] };
+        state.add_request(request, |ask| self.peer.send_queue.queue_with_payload(Urgency::Now, &item(ask), payload))?;
         Ok(answer_rx)
     }
 
