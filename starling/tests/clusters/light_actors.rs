@@ -127,6 +127,19 @@ async fn shared_actors_have_a_thread_for_each_core_and_others_one_each() {
 }
 
 #[tokio::test]
+async fn actors_with_the_same_key_share_a_thread_and_other_keys_use_all_threads() {
+    let node = node(NodeRole::Service, "service", &[]).await;
+    let count_threads = async |choices: Vec<Threads>| {
+        let started = join_all(choices.into_iter().map(|threads| thread_of(&node, threads))).await;
+        started.iter().map(|(_, thread)| *thread).collect::<HashSet<_>>().len()
+    };
+    let tables = (0..10).map(|_| Threads::shared_by("table/7"));
+    assert_eq!(count_threads(tables.collect()).await, 1);
+    let numbered = (0..core_count() as u64).map(Threads::SharedByKey);
+    assert_eq!(count_threads(numbered.collect()).await, core_count());
+}
+
+#[tokio::test]
 async fn a_connection_works_while_its_actor_blocks_and_after_its_node_has_ended() {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().unwrap();

@@ -4,13 +4,14 @@
 //! |---|---|---|
 //! | `start_actor`, or a spawned type that chooses nothing | `dedicated` | one of its own, which ends with the thread |
 //! | [`Threads::Own`] | `dedicated` | `lasting_runtime` |
-//! | [`Threads::Shared`] | one of the node's `pool` | `lasting_runtime` |
+//! | [`Threads::Shared`], [`Threads::SharedByKey`] | one of the node's `pool` | `lasting_runtime` |
 
 mod dedicated;
 mod lasting_runtime;
 mod pool;
 mod program_system;
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::sync::Arc;
 use std::thread::ThreadId;
@@ -32,7 +33,7 @@ use super::limits;
 
 /// Where an actor runs.
 ///
-/// With either choice, its sockets, timers and `tokio::spawn` belong to a runtime that lasts as long as the process. So a
+/// With each choice, its sockets, timers and `tokio::spawn` belong to a runtime that lasts as long as the process. So a
 /// connection that it opens for a shared pool keeps working while the actor is busy, and after it has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -42,6 +43,22 @@ pub enum Threads {
     Shared,
     /// On a thread of its own, where it may block.
     Own,
+    /// As [`Shared`](Threads::Shared), and on the same thread as the node's other actors with this key. Messages between
+    /// them wake no other thread, but they share one core. Consecutive keys are spread evenly over the threads.
+    SharedByKey(u64),
+}
+
+impl Threads {
+    /// [`SharedByKey`](Threads::SharedByKey) for a key of any type, such as the name of another actor.
+    pub fn shared_by(key: impl Hash) -> Threads {
+        let mut hasher = DefaultHasher::new();
+        key.hash(&mut hasher);
+        Threads::SharedByKey(hasher.finish())
+    }
+
+    fn is_shared(self) -> bool {
+        self != Threads::Own
+    }
 }
 
 /// Creates an actor on its thread, and returns the future of its context.
@@ -121,8 +138,8 @@ impl ActorThreads {
         if threads.is_some() && self.stop.borrow().is_some() {
             return Err(node_has_stopped());
         }
-        if threads == Some(Threads::Shared) {
-            return self.pool.start_actor(self, create);
+        if let Some(threads) = threads.filter(|threads| threads.is_shared()) {
+            return self.pool.start_actor(self, threads, create);
         }
         let (ready, created) = std::sync::mpsc::sync_channel(1);
         let systems = self.program_system.systems()?;
@@ -139,10 +156,10 @@ impl ActorThreads {
         threads: Option<Threads>,
         create: CreateActor,
     ) -> Result<SpawnedGuard, String> {
-        if threads == Some(Threads::Shared) {
+        if let Some(threads) = threads.filter(|threads| threads.is_shared()) {
             let (running, dropped) = oneshot::channel();
             let run = move || drop(actix::spawn(run_nested(create, dropped)));
-            self.pool.run(self, Box::new(run)).map_err(|error| limits::explain(&error))?;
+            self.pool.run(self, threads, Box::new(run)).map_err(|error| limits::explain(&error))?;
             return Ok(SpawnedGuard::Shared { _running: running });
         }
         let (ready, created) = oneshot::channel();

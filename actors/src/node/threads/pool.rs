@@ -18,7 +18,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::AbortHandle;
 
 use super::lasting_runtime::lasting_runtime;
-use super::{ActorThreads, CreateActor, StopRequest, node_has_stopped};
+use super::{ActorThreads, CreateActor, StopRequest, Threads, node_has_stopped};
 
 #[derive(Default)]
 pub(super) struct Pool(Mutex<PoolState>);
@@ -26,8 +26,8 @@ pub(super) struct Pool(Mutex<PoolState>);
 #[derive(Default)]
 struct PoolState {
     threads: Vec<PoolThread>,
-    /// The number of jobs so far. The threads get them in turn.
-    jobs: usize,
+    /// The number of jobs without a key so far. The threads get them in turn.
+    jobs: u64,
     is_closed: bool,
 }
 
@@ -45,15 +45,20 @@ enum Job {
 }
 
 impl Pool {
-    pub(super) fn start_actor(&self, node: &ActorThreads, create: CreateActor) -> io::Result<()> {
-        self.submit(node, Job::Actor(create))
+    pub(super) fn start_actor(&self, node: &ActorThreads, threads: Threads, create: CreateActor) -> io::Result<()> {
+        self.submit(node, threads, Job::Actor(create))
     }
 
-    pub(super) fn run(&self, node: &ActorThreads, function: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-        self.submit(node, Job::Function(function))
+    pub(super) fn run(
+        &self,
+        node: &ActorThreads,
+        threads: Threads,
+        function: Box<dyn FnOnce() + Send>,
+    ) -> io::Result<()> {
+        self.submit(node, threads, Job::Function(function))
     }
 
-    fn submit(&self, node: &ActorThreads, job: Job) -> io::Result<()> {
+    fn submit(&self, node: &ActorThreads, threads: Threads, job: Job) -> io::Result<()> {
         let mut state = self.0.lock();
         if state.is_closed {
             return Err(node_has_stopped());
@@ -62,8 +67,14 @@ impl Pool {
             let count = std::thread::available_parallelism().map_or(1, usize::from);
             state.threads = (0..count).map(|number| PoolThread::start(node, number)).collect::<io::Result<_>>()?;
         }
-        state.jobs += 1;
-        state.threads[state.jobs % state.threads.len()].jobs.push(job);
+        let key = if let Threads::SharedByKey(key) = threads {
+            key
+        } else {
+            state.jobs += 1;
+            state.jobs
+        };
+        let index = key % state.threads.len() as u64;
+        state.threads[index as usize].jobs.push(job);
         Ok(())
     }
 
