@@ -193,13 +193,13 @@ pub use starling_frame::functions;
 pub use starling_macros::{actor, task};
 /// The messages and metrics of remote actors. Their addresses, names and groups are at the crate's root.
 pub mod remote {
-    pub use starling_remote::{ActorMetrics, HandlingTimes, Refused, RemoteMessage};
+    pub use starling_remote::{ActorMetrics, AnswerFuture, HandlingTimes, Refused, RemoteMessage};
 }
 #[doc(hidden)]
 pub use starling_remote::__remote;
 pub use starling_remote::{
-    Accepts, Actors, Asking, Broadcast, EndReason, Ended, Group, RegisterError, RemoteAddr, RemoteError, RemoteMessage,
-    RemoteRecipient, StartError, accept,
+    Accepts, Actors, Asking, Broadcast, EndReason, Ended, Group, InlineActor, InlineContext, InlineFuture,
+    RegisterError, RemoteAddr, RemoteError, RemoteMessage, RemoteRecipient, StartError, accept,
 };
 #[doc(hidden)]
 pub use starling_runtime::__private;

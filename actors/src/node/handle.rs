@@ -9,7 +9,7 @@ use actix::{Actor, Addr, Context};
 use starling_context::NodeResources;
 use starling_core::directory::ActorStatus;
 use starling_core::ids::NodeId;
-use starling_remote::{Actors, MAILBOX_CAPACITY, RegisterError, RemoteAddr, RemoteError, StartError};
+use starling_remote::{Actors, InlineActor, MAILBOX_CAPACITY, RegisterError, RemoteAddr, RemoteError, StartError};
 use starling_runtime::mesh::Mesh;
 use tokio::sync::watch;
 
@@ -113,6 +113,52 @@ impl NodeHandle {
     ) -> Result<RemoteAddr<A>, StartError> {
         let start = |mailbox, lease| self.threads.start(Some(threads), mailbox, Some(lease), create_actor);
         self.actors().lookup_or_start(name.into(), || !self.leader_health.is_leaving(), start).await
+    }
+
+    /// As [`lookup_or_start`](NodeHandle::lookup_or_start), for an [inline actor](starling_remote::InlineContext).
+    /// `create_actor` runs in the caller, and gets the actor's own address.
+    ///
+    /// # Errors
+    /// As [`lookup_or_start`](NodeHandle::lookup_or_start).
+    pub async fn lookup_or_start_inline<A: InlineActor>(
+        &self,
+        name: impl Into<String>,
+        create_actor: impl FnOnce(RemoteAddr<A>) -> A + Send + 'static,
+    ) -> Result<RemoteAddr<A>, StartError> {
+        let name = match self.actors().find_inline(name.into()) {
+            Ok(addr) => return Ok(addr),
+            Err(name) => name,
+        };
+        let (actors, threads, leader_health) =
+            (self.actors().clone(), self.threads.clone(), self.leader_health.clone());
+        let start = move |mailbox, lease| {
+            actors.start_inline(mailbox, lease, create_actor, threads.wait_for_stop_request());
+            Ok(())
+        };
+        // The box keeps the future of the usual call small.
+        Box::pin(self.actors().lookup_or_start(name, move || !leader_health.is_leaving(), start)).await
+    }
+
+    /// Claims a name in the whole cluster as [`register`](NodeHandle::register) does, and then starts an
+    /// [inline actor](starling_remote::InlineContext) under it. `create_actor` runs in the caller, and gets the actor's own
+    /// address.
+    ///
+    /// The actor ends when it stops itself or panics, when it loses its name or that is unregistered, or when the node
+    /// shuts down.
+    ///
+    /// # Errors
+    /// As [`Actors::register`]. No actor was created then.
+    pub async fn register_inline<A: InlineActor>(
+        &self,
+        name: impl Into<String>,
+        create_actor: impl FnOnce(RemoteAddr<A>) -> A,
+    ) -> Result<RemoteAddr<A>, RegisterError> {
+        let (addr, mailbox, lease) = self.actors().register_inline(name.into()).await?;
+        if self.threads.is_stopping() {
+            return Err(RegisterError::Stopped);
+        }
+        self.actors().start_inline(mailbox, lease, create_actor, self.threads.wait_for_stop_request());
+        Ok(addr)
     }
 
     /// As [`Node::actors`](super::Node::actors).

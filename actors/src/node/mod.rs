@@ -63,7 +63,7 @@ use starling_core::directory::ActorStatus;
 use starling_core::ids::{NodeId, TaskId};
 use starling_core::protocol::LedgerState;
 use starling_core::worker;
-use starling_remote::{Actors, RegisterError, RemoteAddr, RemoteError, StartError};
+use starling_remote::{Actors, InlineActor, RegisterError, RemoteAddr, RemoteError, StartError};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Mesh, Multiaddr};
 use starling_runtime::store::Store;
@@ -282,6 +282,30 @@ impl Node {
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> Result<RemoteAddr<A>, StartError> {
         self.parts().handle.lookup_or_start(name, threads, create_actor).await
+    }
+
+    /// As [`NodeHandle::lookup_or_start_inline`].
+    ///
+    /// # Errors
+    /// As [`NodeHandle::lookup_or_start_inline`].
+    pub async fn lookup_or_start_inline<A: InlineActor>(
+        &self,
+        name: impl Into<String>,
+        create_actor: impl FnOnce(RemoteAddr<A>) -> A + Send + 'static,
+    ) -> Result<RemoteAddr<A>, StartError> {
+        self.parts().handle.lookup_or_start_inline(name, create_actor).await
+    }
+
+    /// As [`NodeHandle::register_inline`].
+    ///
+    /// # Errors
+    /// As [`NodeHandle::register_inline`].
+    pub async fn register_inline<A: InlineActor>(
+        &self,
+        name: impl Into<String>,
+        create_actor: impl FnOnce(RemoteAddr<A>) -> A,
+    ) -> Result<RemoteAddr<A>, RegisterError> {
+        self.parts().handle.register_inline(name, create_actor).await
     }
 
     /// Starts an actor with a thread and a tokio runtime of its own. The sockets that it opens end with that thread, so

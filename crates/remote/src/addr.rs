@@ -8,8 +8,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, Addr};
-use futures::future::BoxFuture;
+use actix::Actor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_core::ids::NodeId;
 
@@ -18,10 +17,13 @@ use crate::error::{Refused, RemoteError};
 use crate::hosting::hosted::HostedActor;
 use crate::mailbox::delivery::Accepts;
 use crate::mailbox::dispatch::{EnqueueFn, enqueue};
+use crate::mailbox::inline::InlineCall;
+use crate::mailbox::kinds::{DeliveryContext, SenderOf};
 use crate::protocol::end_reason::{EndReason, Ended};
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::wire::ActorId;
 use crate::recipient::RemoteRecipient;
+use crate::routing::inline::AnswerFuture;
 use crate::routing::route::{Address, Purpose, SerializedAddr};
 use crate::routing::sending::DEFAULT_TIMEOUT;
 
@@ -110,13 +112,16 @@ impl<A: Actor> RemoteAddr<A> {
     where
         A: Accepts<M>,
     {
-        RemoteRecipient::new(self.address.clone())
+        RemoteRecipient::new(self.address.clone(), inline_call::<A, M>())
     }
 
     /// Sends a message and waits for the answer: `addr.send(message).await`. The wait ends after 30 s, or after the
     /// given [`deadline`](Asking::deadline), and includes the wait for capacity in the actor's window. Nothing is sent
     /// before the first poll. If the address has a name that no actor holds at the moment, the message goes to the next
     /// holder.
+    ///
+    /// An idle [inline actor](crate::InlineContext) of this node handles the message during that poll, and the deadline
+    /// does not interrupt its handler.
     ///
     /// # Errors
     /// Each [`RemoteError`] says whether the actor may have handled the message.
@@ -159,10 +164,10 @@ impl<A: Actor> RemoteAddr<A> {
     where
         A: Accepts<M>,
     {
-        self.address.tell(message, find_enqueue::<A, M>).await
+        self.address.tell(message, find_enqueue::<A, M>, inline_call::<A, M>()).await
     }
 
-    /// Queues a message if that is possible without waiting.
+    /// Queues a message if that is possible without waiting. No handler runs during the call, so the caller may hold a lock.
     ///
     /// If the holder of the name has ended, a next holder on this node gets the message. Otherwise the call fails and
     /// starts a lookup, so that later calls reach a holder on another node.
@@ -206,13 +211,24 @@ impl<A: Actor> RemoteAddr<A> {
         Ok(if self.end_reason().await? == EndReason::NodeLost { Ended::NodeLost } else { Ended::Stopped })
     }
 
+    /// The address of an inline actor of this node, which holds this name.
+    pub(crate) fn of_inline(actors: &Actors, name: String, hosted: Arc<HostedActor>) -> RemoteAddr<A> {
+        let addr = RemoteAddr::new(actors, Some(name), hosted.status.node, hosted.id);
+        addr.address.set_inline_holder(actors, hosted);
+        addr
+    }
+
     pub(crate) fn location(&self) -> (NodeId, ActorId) {
         self.address.location()
     }
 }
 
 fn find_enqueue<A: Accepts<M>, M: RemoteMessage>(hosted: &HostedActor) -> Option<EnqueueFn> {
-    hosted.addr.is::<Addr<A>>().then_some(enqueue::<A, M>)
+    hosted.addr.is::<SenderOf<A>>().then_some(enqueue::<A, M>)
+}
+
+const fn inline_call<A: Accepts<M>, M: RemoteMessage>() -> Option<InlineCall<M>> {
+    <A::Context as DeliveryContext<A, M>>::INLINE_CALL
 }
 
 /// A message whose answer is awaited.
@@ -232,10 +248,10 @@ impl<A: Actor, M> Asking<A, M> {
 
 impl<A: Accepts<M>, M: RemoteMessage> IntoFuture for Asking<A, M> {
     type Output = Result<M::Result, RemoteError>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
+    type IntoFuture = AnswerFuture<M>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.addr.address.ask(self.message, self.deadline, find_enqueue::<A, M>).await })
+        AnswerFuture::new(self.addr.address, self.message, self.deadline, find_enqueue::<A, M>, inline_call::<A, M>())
     }
 }
 

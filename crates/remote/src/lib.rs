@@ -1,6 +1,7 @@
 //! Remote actors: actix actors that every node of the mesh can send messages to.
 //!
-//! An actor is an ordinary actix [`Actor`](actix::Actor) with ordinary [`Handler`](actix::Handler)s. A message that may
+//! An actor is an actix [`Actor`](actix::Actor) with ordinary [`Handler`](actix::Handler)s. Its context is actix's own, or
+//! an [`InlineContext`], with which callers run it while it is idle. A message that may
 //! come from another node is a serde type with `#[derive(RemoteMessage)]`, which lists the actors that accept it.
 //! [`Actors`] is a node's actor system: it hosts the registered actors, and finds actors on other nodes. [`RemoteAddr`]
 //! sends messages, with credit-based flow control.
@@ -63,6 +64,11 @@ pub use mailbox::delivery::{Accepts, Delivered};
 pub use mailbox::dispatch::Handling;
 #[doc(hidden)]
 pub use mailbox::end_observer::contain_panic;
+pub use mailbox::inline::{InlineActor, InlineContext, InlineFuture};
+#[doc(hidden)]
+pub use mailbox::inline::{InlineEnd, InlineReceiver};
+#[doc(hidden)]
+pub use mailbox::kinds::{HostedContext, MAILBOX_CAPACITY};
 #[doc(hidden)]
 pub use mailbox::lease::NodeLease;
 pub use mailbox::metrics::{ActorMetrics, HandlingTimes};
@@ -72,13 +78,12 @@ pub use mailbox::pausing::ActorLease;
 pub use mailbox::snapshot_gate::{SnapshotGate, TakeSnapshot};
 #[doc(hidden)]
 pub use mailbox::turns::share_thread;
-#[doc(hidden)]
-pub use naming::on_demand::MAILBOX_CAPACITY;
 pub use naming::on_demand::StartError;
 pub use protocol::end_reason::{EndReason, Ended};
 pub use protocol::message::{MessageDef, RemoteMessage};
 pub use protocol::wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
 pub use recipient::{RecipientRequest, RemoteRecipient};
+pub use routing::inline::AnswerFuture;
 pub use starling_core::directory::Holder;
 pub use starling_macros::RemoteMessage;
 

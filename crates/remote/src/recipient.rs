@@ -4,11 +4,9 @@ use std::any::{TypeId, type_name};
 use std::fmt;
 use std::future::IntoFuture;
 use std::hash::{Hash, Hasher};
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_core::ids::NodeId;
 
@@ -16,8 +14,10 @@ use crate::actors::Actors;
 use crate::error::{Refused, RemoteError};
 use crate::hosting::hosted::HostedActor;
 use crate::mailbox::dispatch::EnqueueFn;
+use crate::mailbox::inline::InlineCall;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::message::RemoteMessage;
+use crate::routing::inline::AnswerFuture;
 use crate::routing::route::{Address, SerializedAddr};
 use crate::routing::sending::DEFAULT_TIMEOUT;
 
@@ -26,12 +26,13 @@ use crate::routing::sending::DEFAULT_TIMEOUT;
 /// be a key or a part of a message, and follows a name.
 pub struct RemoteRecipient<M: RemoteMessage> {
     address: Arc<Address>,
-    message: PhantomData<fn(M)>,
+    /// `None` also in a recipient that was decoded, since that does not know the actor's type.
+    inline: Option<InlineCall<M>>,
 }
 
 impl<M: RemoteMessage> RemoteRecipient<M> {
-    pub(crate) fn new(address: Arc<Address>) -> RemoteRecipient<M> {
-        RemoteRecipient { address, message: PhantomData }
+    pub(crate) fn new(address: Arc<Address>, inline: Option<InlineCall<M>>) -> RemoteRecipient<M> {
+        RemoteRecipient { address, inline }
     }
 
     /// The node that hosts the actor, as far as this recipient knows.
@@ -52,7 +53,7 @@ impl<M: RemoteMessage> RemoteRecipient<M> {
 
     /// Sends a message and waits for the answer, as [`RemoteAddr::send`](crate::RemoteAddr::send) does.
     pub fn send(&self, message: M) -> RecipientRequest<M> {
-        RecipientRequest { address: self.address.clone(), message, deadline: DEFAULT_TIMEOUT }
+        RecipientRequest { recipient: self.clone(), message, deadline: DEFAULT_TIMEOUT }
     }
 
     /// Queues a message, and waits while the actor's window is full.
@@ -60,7 +61,7 @@ impl<M: RemoteMessage> RemoteRecipient<M> {
     /// # Errors
     /// As [`RemoteAddr::tell`](crate::RemoteAddr::tell).
     pub async fn tell(&self, message: M) -> Result<(), RemoteError> {
-        self.address.tell(message, find_enqueue::<M>).await
+        self.address.tell(message, find_enqueue::<M>, self.inline).await
     }
 
     /// Queues a message if that is possible without waiting.
@@ -94,13 +95,13 @@ fn find_enqueue<M: RemoteMessage>(hosted: &HostedActor) -> Option<EnqueueFn> {
 
 /// A message to a [`RemoteRecipient`] whose answer is awaited.
 #[must_use = "the message is sent when this is awaited"]
-pub struct RecipientRequest<M> {
-    address: Arc<Address>,
+pub struct RecipientRequest<M: RemoteMessage> {
+    recipient: RemoteRecipient<M>,
     message: M,
     deadline: Duration,
 }
 
-impl<M> RecipientRequest<M> {
+impl<M: RemoteMessage> RecipientRequest<M> {
     /// Sets the time limit for the answer.
     pub fn deadline(self, deadline: Duration) -> RecipientRequest<M> {
         RecipientRequest { deadline, ..self }
@@ -109,16 +110,17 @@ impl<M> RecipientRequest<M> {
 
 impl<M: RemoteMessage> IntoFuture for RecipientRequest<M> {
     type Output = Result<M::Result, RemoteError>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
+    type IntoFuture = AnswerFuture<M>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.address.ask(self.message, self.deadline, find_enqueue::<M>).await })
+        let RemoteRecipient { address, inline } = self.recipient;
+        AnswerFuture::new(address, self.message, self.deadline, find_enqueue::<M>, inline)
     }
 }
 
 impl<M: RemoteMessage> Clone for RemoteRecipient<M> {
     fn clone(&self) -> RemoteRecipient<M> {
-        RemoteRecipient::new(self.address.clone())
+        RemoteRecipient::new(self.address.clone(), self.inline)
     }
 }
 
@@ -152,6 +154,6 @@ impl<M: RemoteMessage> Serialize for RemoteRecipient<M> {
 impl<'de, M: RemoteMessage> Deserialize<'de> for RemoteRecipient<M> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RemoteRecipient<M>, D::Error> {
         let parts = SerializedAddr::deserialize(deserializer)?;
-        Ok(RemoteRecipient::new(Address::new(Actors::current(), None, parts)))
+        Ok(RemoteRecipient::new(Address::new(Actors::current(), None, parts), None))
     }
 }

@@ -14,7 +14,9 @@ mod common;
 mod default_secret;
 mod delayed;
 mod detached;
+mod inline;
 mod joining;
+mod kinds;
 mod life_cycle;
 mod light_actors;
 mod node_handle;
@@ -32,3 +34,5 @@ mod spawning;
 mod stored_answers;
 mod values;
 mod weak_secrets;
+
+use kinds::ordinary as kind;

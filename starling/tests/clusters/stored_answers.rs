@@ -4,19 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use starling::actix::fut::{ActorFutureExt, wrap_future};
-use starling::actix::{Actor, ActorContext, AtomicResponse, Context, Handler, Message};
+use starling::actix::{Actor, ActorContext, Handler, Message};
 use starling::testing::TestCluster;
 use starling::{
     ActorEnv, BoxError, ClusterSecret, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor,
     RemoteAddr, RemoteError, RemoteMessage, Restart, Snapshot, SpawnError,
 };
 use starling_remote::SNAPSHOT_BYTES_MAX;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::kind::{self, Context};
 use crate::common::{eventually, node, with_timeout};
 
 const NO_FAILURE: Restart = Restart::OnFailure { max: 0, within: Duration::from_secs(600) };
@@ -68,12 +67,13 @@ macro_rules! account {
             type Context = Context<$actor>;
         }
 
-        #[starling::actor(snapshot, threads = Own)]
-        impl RemoteActor for $actor {
-            type Args = ();
+        kind::with_snapshots! {
+            impl RemoteActor for $actor {
+                type Args = ();
 
-            fn create((): (), env: &ActorEnv) -> Result<$actor, BoxError> {
-                $actor::restore((), Balance::default(), env)
+                fn create((): (), env: &ActorEnv) -> Result<$actor, BoxError> {
+                    $actor::restore((), Balance::default(), env)
+                }
             }
         }
 
@@ -114,7 +114,7 @@ account!(Account { const EVERY: Duration = HOUR; });
 account!(BusyAccount { const EVERY: Duration = Duration::from_millis(20); });
 account!(LossyAccount { const EVERY: Duration = HOUR; const MAY_LOSE_ANSWERED_CHANGES: bool = true; });
 
-/// Adds 1 before a pause in which the actor takes no message, and 1 after it.
+/// Adds 1 before a pause in which an ordinary actor takes no message, and 1 after it.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "u64")]
 #[remote(BusyAccount, Account)]
@@ -125,18 +125,17 @@ struct AddTwice {
 macro_rules! add_twice {
     ($actor:ident) => {
         impl Handler<AddTwice> for $actor {
-            type Result = AtomicResponse<$actor, u64>;
+            type Result = kind::Exclusive<$actor, u64>;
 
-            fn handle(&mut self, AddTwice { stops }: AddTwice, _: &mut Context<$actor>) -> Self::Result {
+            fn handle(&mut self, AddTwice { stops }: AddTwice, context: &mut Context<$actor>) -> Self::Result {
                 self.balance.total += 1;
-                let pause = wrap_future::<_, $actor>(sleep(Duration::from_millis(5)));
-                AtomicResponse::new(Box::pin(pause.map(move |(), account, context| {
+                kind::after_exclusively(context, sleep(Duration::from_millis(5)), move |(), account, context| {
                     account.balance.total += 1;
                     if stops {
                         context.stop();
                     }
                     account.balance.total
-                })))
+                })
             }
         }
     };
@@ -144,23 +143,6 @@ macro_rules! add_twice {
 
 add_twice!(Account);
 add_twice!(BusyAccount);
-
-/// Takes no other message until the test lets it go on.
-#[derive(Serialize, Deserialize, Message, RemoteMessage)]
-#[rtype(result = "()")]
-#[remote(Account)]
-struct Pause;
-
-static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
-
-impl Handler<Pause> for Account {
-    type Result = AtomicResponse<Account, ()>;
-
-    fn handle(&mut self, _: Pause, _: &mut Context<Account>) -> Self::Result {
-        let resume = RESUME.lock().unwrap().take().unwrap();
-        AtomicResponse::new(Box::pin(wrap_future(async { resume.await.unwrap() })))
-    }
-}
 
 /// A leader, and a service that hosts the actors.
 async fn leader_and_host() -> (Node, Node) {
@@ -247,39 +229,6 @@ async fn periodic_snapshots_are_taken_while_the_mailbox_has_messages() {
     }
     let is_from_backlog = |total: &u64| (1..400).contains(total);
     eventually(async || snapshots_of("backlog").into_iter().filter(is_from_backlog).nth(1)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_snapshot_has_half_of_an_atomic_handler() {
-    let (_leader, host) = leader_and_host().await;
-    let account = with_timeout(host.spawn::<BusyAccount>("atomic", ())).await.unwrap();
-    let answers = with_timeout(join_all((0..20).map(|_| account.send(AddTwice { stops: false }).into_future()))).await;
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
-    let totals = snapshots_of("atomic");
-    assert!(totals.contains(&40) && totals.iter().all(|total| total.is_multiple_of(2)), "{totals:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_atomic_handler_holds_up_no_earlier_answer() {
-    let (_leader, host) = leader_and_host().await;
-    let account = with_timeout(host.spawn::<Account>("paused", ())).await.unwrap();
-    assert_eq!(send(&account, Request::AddPadded(100_000)).await, Ok(1));
-    for (is_atomic, expected) in [(false, 3), (true, 6)] {
-        let (resume_tx, resume_rx) = oneshot::channel();
-        *RESUME.lock().unwrap() = Some(resume_rx);
-        account.tell(Request::AddSlowly).await.unwrap();
-        let earlier = async {
-            let answer = if is_atomic {
-                account.send(AddTwice { stops: false }).await
-            } else {
-                account.send(Request::Add(1)).await
-            };
-            resume_tx.send(()).unwrap();
-            answer
-        };
-        let answers = with_timeout(join(earlier, account.send(Pause).into_future())).await;
-        assert_eq!(answers, (Ok(expected), Ok(())));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -391,4 +340,61 @@ async fn voters_without_data_directories_refuse_snapshots_unless_they_are_in_mem
     let node = start(MeshOptions::default().in_memory()).await;
     let account = with_timeout(node.spawn::<Account>("volatile", ())).await.unwrap();
     assert_eq!(send(&account, Request::Add(1)).await, Ok(1));
+}
+
+kind::ordinary_only! {
+    use futures::future::join;
+    use starling::actix::AtomicResponse;
+    use starling::actix::fut::wrap_future;
+    use tokio::sync::oneshot;
+
+    /// Takes no other message until the test lets it go on.
+    #[derive(Serialize, Deserialize, Message, RemoteMessage)]
+    #[rtype(result = "()")]
+    #[remote(Account)]
+    struct Pause;
+
+    static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
+
+    impl Handler<Pause> for Account {
+        type Result = AtomicResponse<Account, ()>;
+
+        fn handle(&mut self, _: Pause, _: &mut Context<Account>) -> Self::Result {
+            let resume = RESUME.lock().unwrap().take().unwrap();
+            AtomicResponse::new(Box::pin(wrap_future(async { resume.await.unwrap() })))
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_snapshot_has_half_of_an_atomic_handler() {
+        let (_leader, host) = leader_and_host().await;
+        let account = with_timeout(host.spawn::<BusyAccount>("atomic", ())).await.unwrap();
+        let answers = with_timeout(join_all((0..20).map(|_| account.send(AddTwice { stops: false }).into_future()))).await;
+        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+        let totals = snapshots_of("atomic");
+        assert!(totals.contains(&40) && totals.iter().all(|total| total.is_multiple_of(2)), "{totals:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_atomic_handler_holds_up_no_earlier_answer() {
+        let (_leader, host) = leader_and_host().await;
+        let account = with_timeout(host.spawn::<Account>("paused", ())).await.unwrap();
+        assert_eq!(send(&account, Request::AddPadded(100_000)).await, Ok(1));
+        for (is_atomic, expected) in [(false, 3), (true, 6)] {
+            let (resume_tx, resume_rx) = oneshot::channel();
+            *RESUME.lock().unwrap() = Some(resume_rx);
+            account.tell(Request::AddSlowly).await.unwrap();
+            let earlier = async {
+                let answer = if is_atomic {
+                    account.send(AddTwice { stops: false }).await
+                } else {
+                    account.send(Request::Add(1)).await
+                };
+                resume_tx.send(()).unwrap();
+                answer
+            };
+            let answers = with_timeout(join(earlier, account.send(Pause).into_future())).await;
+            assert_eq!(answers, (Ok(expected), Ok(())));
+        }
+    }
 }

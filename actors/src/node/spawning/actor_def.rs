@@ -2,16 +2,14 @@
 
 use std::any::{Any, type_name};
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::sync::{Arc, OnceLock};
 
-use actix::fut::{ActorFutureExt, wrap_future};
-use actix::{Actor, ActorContext, AsyncContext, Context};
 use futures::future::LocalBoxFuture;
 use starling_core::directory::{ActorSpec, Incarnation};
-use starling_remote::Actors;
+use starling_remote::{Actors, HostedContext};
 use tokio::sync::watch;
 
+use super::contexts::{SpawnedContext, Supervision};
 use super::snapshot_driver::SnapshotDriver;
 use super::snapshot_writer::SnapshotWriter;
 use super::state_codec::StateCodec;
@@ -55,18 +53,32 @@ pub(super) struct StartedActor {
 
 impl ActorDef {
     /// Describes a type whose actors are created from their arguments alone.
-    pub const fn of<A: RemoteActor>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: false, threads: None, start: create_from_args::<A> }
+    pub const fn of<A: RemoteActor<Context: SpawnedContext<A>>>() -> ActorDef {
+        ActorDef {
+            type_name: type_name::<A>,
+            has_snapshots: false,
+            threads: A::Context::THREADS,
+            start: create_from_args::<A>,
+        }
     }
 
     /// Describes a type whose actors are also restored from snapshots.
-    pub const fn with_snapshots<A: Snapshot>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: true, threads: None, start: restore_from_snapshot::<A> }
+    pub const fn with_snapshots<A: Snapshot<Context: SpawnedContext<A>>>() -> ActorDef {
+        ActorDef {
+            type_name: type_name::<A>,
+            has_snapshots: true,
+            threads: A::Context::THREADS,
+            start: restore_from_snapshot::<A>,
+        }
     }
 
     /// Lets the actors of this type run on these threads.
+    ///
+    /// # Panics
+    /// If the type is an inline actor. That fails the build, since the attribute calls this in a constant.
     #[must_use]
     pub const fn on(self, threads: Threads) -> ActorDef {
+        assert!(self.threads.is_none(), "an inline actor has no thread: remove `threads` from `#[starling::actor]`");
         ActorDef { threads: Some(threads), ..self }
     }
 
@@ -96,12 +108,12 @@ fn decode_args<A: RemoteActor>(init: &ActorInit) -> Result<A::Args, String> {
     args.map_err(|error| format!("its arguments do not decode as {}: {error}", type_name::<A::Args>()))
 }
 
-fn create_from_args<A: RemoteActor>(init: ActorInit) -> Result<StartedActor, BoxError> {
+fn create_from_args<A: RemoteActor<Context: SpawnedContext<A>>>(init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = decode_args::<A>(&init)?;
     start(init, |env| <A as RemoteActor>::create(args, env), |_| None)
 }
 
-fn restore_from_snapshot<A: Snapshot>(init: ActorInit) -> Result<StartedActor, BoxError> {
+fn restore_from_snapshot<A: Snapshot<Context: SpawnedContext<A>>>(init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = decode_args::<A>(&init)?;
     let state = init.snapshots.borrow().state.clone();
     let mut codec = StateCodec::new(init.actors.clone(), A::IS_BY_NAME);
@@ -125,14 +137,14 @@ fn restore_from_snapshot<A: Snapshot>(init: ActorInit) -> Result<StartedActor, B
 }
 
 /// Hosts and creates an actor, and stops it on request.
-fn start<A: RemoteActor>(
+fn start<A: RemoteActor<Context: SpawnedContext<A>>>(
     init: ActorInit,
     create: impl FnOnce(&ActorEnv) -> Result<A, BoxError>,
     create_driver: impl FnOnce(u64) -> Option<SnapshotDriver>,
 ) -> Result<StartedActor, BoxError> {
     let ActorInit { actors, node_client, spec, incarnation, mut stop, .. } = init;
-    let mut context = Context::<A>::new();
-    let actor = actors.host(&spec.name, context.address(), spec.id, incarnation)?;
+    let (sender, mailbox) = A::Context::new_mailbox();
+    let actor = actors.host(&spec.name, sender, spec.id, incarnation)?;
     let guard = HostingGuard { actors: &actors, actor, is_created: false };
     if *stop.borrow() {
         return Err("its start was cancelled".into());
@@ -142,46 +154,13 @@ fn start<A: RemoteActor>(
     guard.disarm();
     let driver = create_driver(actor);
     let gate = driver.as_ref().map(|driver| driver.gate().clone());
-    let lease = actors.lease_of(actor);
-    let forced_end = lease.clone().wait_for_forced_end();
-    let stopped = async move {
-        tokio::select! {
-            biased;
-            // An error means that the node has shut down.
-            _ = stop.wait_for(|stop| *stop) => {}
-            () = forced_end => {}
-        }
-    };
-    context.spawn(wrap_future::<_, A>(stopped).map(move |(), actor: &mut A, context: &mut Context<A>| {
-        let Some(gate) = gate else { return context.stop() };
-        let take_snapshot = move |actor: &A| {
-            gate.take_snapshot(actor);
-        };
-        // After a drain no further handler starts, so the wait for the last one ends.
-        stop_after_snapshot(actor, context, take_snapshot, move || lease.is_cut() && lease.is_held());
-    }));
-    Ok(StartedActor { actor, driver, running: Box::pin(context.into_future(created)) })
-}
-
-/// Takes an actor's last snapshot, and stops it.
-///
-/// actix polls the futures of a context once more after a handler has begun to wait in it. That handler may have made only a
-/// part of its change. It gets the time to finish if `may_wait` says so, and otherwise the previous snapshot stays the last.
-fn stop_after_snapshot<A: Actor<Context = Context<A>>>(
-    actor: &A,
-    context: &mut Context<A>,
-    take_snapshot: impl FnOnce(&A) + 'static,
-    may_wait: impl Fn() -> bool + 'static,
-) {
-    if !context.waiting() {
-        take_snapshot(actor);
-    } else if may_wait() {
-        context.spawn(wrap_future::<_, A>(ready(())).map(|(), actor: &mut A, context: &mut Context<A>| {
-            stop_after_snapshot(actor, context, take_snapshot, may_wait);
-        }));
-        return;
-    }
-    context.stop();
+    let stop_requested = Box::pin(async move {
+        // An error means that the node has shut down.
+        let _ = stop.wait_for(|stop| *stop).await;
+    });
+    let running =
+        A::Context::run(mailbox, created, Supervision { lease: actors.lease_of(actor), actors, gate, stop_requested });
+    Ok(StartedActor { actor, driver, running })
 }
 
 /// Stops hosting an actor if its creation fails.
@@ -202,52 +181,6 @@ impl Drop for HostingGuard<'_> {
     fn drop(&mut self) {
         if !self.is_created {
             self.actors.let_go(self.actor);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use actix::{Handler, Message};
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    struct Counter(u64);
-
-    impl Actor for Counter {
-        type Context = Context<Counter>;
-    }
-
-    /// Adds 1 at once, and 1 in a wait.
-    struct AddTwice;
-
-    impl Message for AddTwice {
-        type Result = ();
-    }
-
-    impl Handler<AddTwice> for Counter {
-        type Result = ();
-
-        fn handle(&mut self, _: AddTwice, context: &mut Context<Counter>) {
-            self.0 += 1;
-            context.wait(wrap_future::<_, Counter>(ready(())).map(|(), counter, _| counter.0 += 1));
-        }
-    }
-
-    #[tokio::test]
-    async fn the_last_snapshot_never_has_half_of_a_change() {
-        for (may_wait, expected) in [(true, Some(2)), (false, None)] {
-            let (snapshot_tx, snapshot_rx) = oneshot::channel();
-            let mut context = Context::<Counter>::new();
-            let addr = context.address();
-            addr.do_send(AddTwice);
-            context.spawn(wrap_future::<_, Counter>(ready(())).map(move |(), counter, context| {
-                let take_snapshot = |counter: &Counter| snapshot_tx.send(counter.0).unwrap();
-                stop_after_snapshot(counter, context, take_snapshot, move || may_wait);
-            }));
-            context.into_future(Counter(0)).await;
-            assert_eq!(snapshot_rx.await.ok(), expected);
         }
     }
 }

@@ -5,6 +5,8 @@
 //! | `start_actor`, or a spawned type that chooses nothing | `dedicated` | one of its own, which ends with the thread |
 //! | [`Threads::Own`] | `dedicated` | `lasting_runtime` |
 //! | [`Threads::Shared`], [`Threads::SharedByKey`] | one of the node's `pool` | `lasting_runtime` |
+//!
+//! An inline actor has no thread. It only shares the request to stop.
 
 mod dedicated;
 mod lasting_runtime;
@@ -135,7 +137,7 @@ impl ActorThreads {
     }
 
     fn start_boxed(&self, threads: Option<Threads>, create: CreateActor) -> io::Result<()> {
-        if threads.is_some() && self.stop.borrow().is_some() {
+        if threads.is_some() && self.is_stopping() {
             return Err(node_has_stopped());
         }
         if let Some(threads) = threads.filter(|threads| threads.is_shared()) {
@@ -172,6 +174,20 @@ impl ActorThreads {
         let arbiter = created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))?;
         arbiter.spawn_fn(move || drop(actix::spawn(create())));
         Ok(SpawnedGuard::Dedicated(arbiter))
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stop.borrow().is_some()
+    }
+
+    /// Completes when the node stops its actors. [`stop_actors`](ActorThreads::stop_actors) waits until the output is dropped.
+    pub(crate) fn wait_for_stop_request(&self) -> impl Future<Output: Send + 'static> + Send + use<> {
+        let mut stop = self.stop.subscribe();
+        async move {
+            // An error means that the node is gone.
+            let _ = stop.wait_for(Option::is_some).await;
+            stop
+        }
     }
 
     /// Waits until one of the program's actors stops its actix system, and returns the exit code.

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, Context};
+use actix::Actor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::directory::Holder;
@@ -19,7 +19,7 @@ use crate::node_client::NodeClient;
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// An actor that the cluster can run on any of its nodes: [`Cluster::spawn`](crate::Cluster::spawn). The `impl` is
-/// marked with `#[starling::actor]`.
+/// marked with `#[starling::actor]`. An ordinary actor chooses its `threads` there, and an inline one has no such choice.
 ///
 /// ```ignore
 /// #[starling::actor(threads = Shared)]
@@ -31,11 +31,11 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 ///     }
 /// }
 /// ```
-pub trait RemoteActor: Actor<Context = Context<Self>> {
+pub trait RemoteActor: Actor {
     /// The arguments of [`create`](RemoteActor::create). The cluster keeps them, encoded in at most 1 MiB.
     type Args: Serialize + DeserializeOwned + Send;
 
-    /// Creates the actor on the thread where it will run. This may be called several times with the same arguments.
+    /// Creates the actor, on the thread where an ordinary one will run. This may be called several times with the same arguments.
     ///
     /// # Errors
     /// The reason why the actor cannot be created. If it is spawned for the first time, spawning fails. After a move to

@@ -304,7 +304,9 @@ impl Actors {
         self.shared.table.group(group)
     }
 
-    pub(crate) fn runtime(&self) -> &Handle {
+    /// The runtime on which the node has started.
+    #[doc(hidden)]
+    pub fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }
 

@@ -4,7 +4,6 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, Addr, Context};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -17,6 +16,7 @@ use crate::error::RegisterError;
 use crate::hosting::snapshots::Snapshot;
 use crate::hosting::table::NameTaken;
 use crate::mailbox::delivery::Control;
+use crate::mailbox::kinds::MailboxSender;
 use crate::mailbox::lease::NodeLease;
 use crate::mailbox::pausing::ActorLease;
 use crate::mailbox::snapshot_gate::{SnapshotGate, TakeSnapshot};
@@ -35,10 +35,10 @@ impl Actors {
     ///
     /// # Errors
     /// An actor of this node holds the name, or the actor cannot be hosted.
-    pub fn host<A: Actor<Context = Context<A>>>(
+    pub fn host(
         &self,
         name: &str,
-        addr: Addr<A>,
+        addr: impl MailboxSender,
         spec: u64,
         incarnation: Incarnation,
     ) -> Result<u64, RegisterError> {

@@ -148,6 +148,12 @@ impl ActorTask {
         HAS_ACTORS.set(true);
     }
 
+    /// As [`note_current`](ActorTask::note_current). The task only runs futures in the scope of their handlers, so the
+    /// other tasks of its thread need not count as possible actors.
+    pub(crate) fn note_current_inline(&self) {
+        self.id.get_or_init(try_id);
+    }
+
     pub(crate) fn id(&self) -> Option<TaskId> {
         *self.id.get()?
     }

@@ -2,9 +2,8 @@
 
 use std::any::{TypeId, type_name};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use actix::{Actor, Addr, Context};
 use parking_lot::Mutex;
 use starling_core::directory::{HeldName, Incarnation};
 use starling_core::ids::NodeId;
@@ -13,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::deadlock::graph::WaitKind;
 use crate::deadlock::waits::Waits;
 use crate::error::RegisterError;
+use crate::flow::send_order::SendOrder;
 use crate::hosting::drain_state::DrainState;
 use crate::hosting::link_flow::LinkFlow;
 use crate::hosting::local_flow::LocalFlow;
@@ -20,6 +20,7 @@ use crate::hosting::totals::Reported;
 use crate::mailbox::delivery::Control;
 use crate::mailbox::dispatch::{AnyAddr, DispatchTable, Handling};
 use crate::mailbox::end_observer::{EndObserver, Observations};
+use crate::mailbox::kinds::MailboxSender;
 use crate::mailbox::lease::NameLease;
 use crate::mailbox::metrics::ActorMetrics;
 use crate::mailbox::status::HostedStatus;
@@ -29,8 +30,11 @@ use crate::protocol::wire::{ActorId, ActorInfo, ClaimState};
 pub(crate) struct HostedActor {
     pub(crate) id: ActorId,
     pub(crate) type_name: &'static str,
-    /// The actor's address, an `Addr<A>`.
+    /// The sending end of the actor's mailbox.
     pub(crate) addr: Box<AnyAddr>,
+    pub(crate) is_inline: bool,
+    /// The order of this node's calls to the name of an inline actor, which spares each new address a lookup.
+    pub(crate) send_order: OnceLock<Arc<SendOrder>>,
     pub(crate) dispatch: &'static DispatchTable,
     /// Any registration of the actor's type. Its envelope carries the node's own items.
     control: &'static Handling,
@@ -54,30 +58,32 @@ pub(crate) struct HostedActor {
 
 impl HostedActor {
     /// Without a lease, the actor is a member of the group `name`.
-    pub(crate) fn new<A: Actor<Context = Context<A>>>(
+    pub(crate) fn new<S: MailboxSender>(
         node: NodeId,
-        addr: Addr<A>,
+        addr: S,
         name: &str,
         lease: Option<NameLease>,
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<HostedActor, RegisterError> {
-        let dispatch = DispatchTable::of(TypeId::of::<A>());
-        let control = dispatch.any().ok_or(RegisterError::TakesNothing(type_name::<A>()))?;
-        if !addr.connected() {
+        let dispatch = DispatchTable::of(TypeId::of::<S::Actor>());
+        let control = dispatch.any().ok_or(RegisterError::TakesNothing(type_name::<S::Actor>()))?;
+        if !addr.is_open() {
             return Err(RegisterError::Stopped);
         }
         let (is_spawned, is_group_member) = (spawned.is_some(), lease.is_none());
-        let status = Arc::new(HostedStatus::new(node, name, is_spawned, lease));
+        let status = Arc::new(HostedStatus::new(node, name, is_spawned, S::IS_INLINE, lease));
         Ok(HostedActor {
             id: status.id,
-            type_name: type_name::<A>(),
+            type_name: type_name::<S::Actor>(),
             addr: Box::new(addr),
+            is_inline: S::IS_INLINE,
+            send_order: OnceLock::new(),
             dispatch,
             control,
             local: Arc::new(LocalFlow::new(status.clone())),
             status,
             links: Mutex::default(),
-            is_connected: |addr| addr.downcast_ref::<Addr<A>>().is_some_and(Addr::connected),
+            is_connected: |addr| addr.downcast_ref::<S>().is_some_and(S::is_open),
             is_removed: AtomicBool::new(false),
             is_group_member,
             spawned,
@@ -104,6 +110,11 @@ impl HostedActor {
             && !self.is_suspended.load(Ordering::Acquire)
             && !self.drain.is_closed()
             && self.is_connected()
+    }
+
+    /// Returns whether a lookup of its name finds the actor.
+    pub(crate) fn can_be_found(&self) -> bool {
+        self.is_reachable() && self.claim() == ClaimState::Won
     }
 
     pub(crate) fn is_removed(&self) -> bool {
@@ -192,7 +203,9 @@ impl HostedActor {
     /// The number of messages that wait, or whose handlers run.
     pub(crate) fn mailbox_depth(&self) -> u64 {
         let remote: u64 = self.links().iter().map(|flow| flow.unhandled()).sum();
-        self.local.unhandled() + self.status.released.load(Ordering::Relaxed) + remote
+        // A handler that outlasts its call is among the released ones before it leaves the inline ones.
+        let inline = self.status.stats.inline_calls();
+        inline + self.local.unhandled() + self.status.released.load(Ordering::Relaxed) + remote
     }
 
     pub(crate) fn metrics(&self) -> ActorMetrics {

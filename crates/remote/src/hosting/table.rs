@@ -9,7 +9,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use actix::{Actor, Addr, Context};
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::Incarnation;
 use starling_core::ids::NodeId;
@@ -17,8 +16,10 @@ use tokio::sync::{Notify, watch};
 
 use crate::error::RegisterError;
 use crate::hosting::hosted::HostedActor;
+use crate::hosting::inline_names::InlineNames;
 use crate::hosting::totals::{ActorSeries, Totals};
 use crate::mailbox::end_observer::{EndWatch, Observations};
+use crate::mailbox::kinds::MailboxSender;
 use crate::mailbox::lease::{NameLease, NodeLease};
 use crate::mailbox::metrics::ActorMetrics;
 use crate::protocol::end_reason::EndReason;
@@ -41,6 +42,8 @@ pub(crate) struct ActorTable {
     /// The number of batches of names that have been read for the directory.
     pub(crate) reported_batches: AtomicU64,
     is_suspended: AtomicBool,
+    /// It is changed under the lock of `inner`.
+    inline_names: InlineNames,
     totals: Mutex<Totals>,
     inner: Mutex<ActorTableState>,
 }
@@ -69,10 +72,10 @@ impl ActorTable {
     }
 
     /// Hosts an actor under a name. The inner `Err` means that another actor of this node holds the name.
-    pub(crate) fn register<A: Actor<Context = Context<A>>>(
+    pub(crate) fn register(
         &self,
         name: &str,
-        addr: Addr<A>,
+        addr: impl MailboxSender,
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<Result<Arc<HostedActor>, NameTaken>, RegisterError> {
         check_name(name)?;
@@ -81,11 +84,7 @@ impl ActorTable {
     }
 
     /// Hosts an actor as a member of a group.
-    pub(crate) fn join<A: Actor<Context = Context<A>>>(
-        &self,
-        group: &str,
-        addr: Addr<A>,
-    ) -> Result<Arc<HostedActor>, RegisterError> {
+    pub(crate) fn join(&self, group: &str, addr: impl MailboxSender) -> Result<Arc<HostedActor>, RegisterError> {
         check_name(group)?;
         let inserted = self.insert(HostedActor::new(self.node, addr, group, None, None)?);
         Ok(inserted.unwrap_or_else(|NameTaken| unreachable!("a member of a group holds no name")))
@@ -99,6 +98,9 @@ impl ActorTable {
             inner.groups.entry(name).or_default().insert(hosted.id);
         } else if !Arc::ptr_eq(inner.names.entry(name).or_insert_with(|| hosted.clone()), &hosted) {
             return Err(NameTaken);
+        }
+        if hosted.is_inline {
+            self.inline_names.insert(&hosted);
         }
         inner.by_id.insert(hosted.id, hosted.clone());
         if inner.by_id.len() == 1 {
@@ -119,7 +121,12 @@ impl ActorTable {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<Arc<HostedActor>> {
-        self.holder(name).filter(|hosted| hosted.is_reachable() && hosted.claim() == ClaimState::Won)
+        self.holder(name).filter(|hosted| hosted.can_be_found())
+    }
+
+    /// As [`named`](ActorTable::named) for an inline actor, without the lock of the whole table.
+    pub(crate) fn named_inline(&self, name: &str) -> Option<Arc<HostedActor>> {
+        self.inline_names.get(name).filter(|hosted| hosted.can_be_found())
     }
 
     /// The actor that holds this name, even if it is suspended or has only claimed it.
@@ -227,6 +234,9 @@ impl ActorTable {
         let mut inner = self.lock();
         let Some(hosted) = inner.by_id.remove(&id) else { return };
         let name = &hosted.status.name;
+        if hosted.is_inline {
+            self.inline_names.remove(name);
+        }
         if !hosted.is_group_member {
             inner.names.remove(name);
         } else if let Some(members) = inner.groups.get_mut(name) {

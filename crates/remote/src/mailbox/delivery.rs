@@ -27,6 +27,7 @@ use tracing::{Instrument, Span};
 use crate::deadlock::caller::{PrivateHandler, RunningHandler};
 use crate::mailbox::end_observer::EndObserver;
 use crate::mailbox::held_answer::HeldAnswer;
+use crate::mailbox::kinds::DeliveryContext;
 use crate::mailbox::metrics::Sample;
 use crate::mailbox::receipt::{FlowControl, Receipt, Reply};
 use crate::mailbox::snapshot_gate::SnapshotGate;
@@ -43,26 +44,44 @@ use crate::protocol::wire::NoReply;
     note = "list the actor on the message: `#[derive(RemoteMessage)] #[remote({Self})]`, or use `starling::accept!`",
     note = "for an entity, import `starling::entities::Accepts`: `starling::Accepts` and `RemoteMessage` are for actors"
 )]
-pub trait Accepts<M: RemoteMessage>: Actor<Context = Context<Self>> + Handler<M> + Handler<Delivered<M>> {}
+pub trait Accepts<M: RemoteMessage>:
+    Actor<Context: DeliveryContext<Self, M>> + Handler<M> + Handler<Delivered<M>>
+{
+}
 
 /// An envelope: a message for an actor, with the reply channel to its sender.
 pub struct Delivered<M: RemoteMessage>(Option<Delivery<M>>);
 
-enum Delivery<M: RemoteMessage> {
+pub(super) enum Delivery<M: RemoteMessage> {
     Message(QueuedMessage<M>),
     Control(Control),
 }
 
 /// A message whose handler has not started.
-struct QueuedMessage<M: RemoteMessage> {
-    message: M,
-    channel: ReplyChannel<M::Result>,
-    trace: Option<Trace>,
+pub(super) struct QueuedMessage<M: RemoteMessage> {
+    pub(super) message: M,
+    pub(super) channel: ReplyChannel<M::Result>,
+    pub(super) trace: Option<Trace>,
     /// Takes a local request back to its sender.
     return_tx: Option<oneshot::Sender<M>>,
 }
 
 impl<M: RemoteMessage> QueuedMessage<M> {
+    /// Returns the message if its handler may start, and otherwise abandons it. `will_wait` says that the handler will
+    /// wait in the context.
+    #[inline]
+    pub(super) fn admit(self, actor: &dyn Any, context: &mut impl ActorContext, will_wait: bool) -> Option<Self> {
+        let Some(status) = self.channel.receipt().and_then(Receipt::status) else { return Some(self) };
+        if !status.is_cut.load(Ordering::Acquire) {
+            if status.snapshot_gate.get().is_none_or(|gate| gate.take_if_due(actor, will_wait)) {
+                return Some(self);
+            }
+            context.terminate();
+        }
+        self.abandon();
+        None
+    }
+
     /// Reports that the handler will never start. The sender of a request may try the actor's successor.
     fn abandon(self) {
         if !self.channel.receipt().and_then(Receipt::status).is_some_and(HostedStatus::returns_requests) {
@@ -95,6 +114,27 @@ pub(crate) enum Control {
     Observe(EndObserver),
     /// Makes the actor take the snapshot that was requested, unless it has done so between two handlers.
     Snapshot(Arc<SnapshotGate>),
+}
+
+impl Control {
+    /// Does what the item asks for. An observer is returned, for the actor's context to keep.
+    pub(super) fn apply(self, actor: &dyn Any, context: &mut impl ActorContext) -> Option<EndObserver> {
+        match self {
+            Control::FlushMarker(batch) => {
+                if let Some(gate) = batch.status().holding_gate() {
+                    gate.note_flush(&batch);
+                }
+            }
+            Control::Snapshot(gate) => {
+                if !gate.take_if_requested(actor) {
+                    context.terminate();
+                }
+            }
+            Control::Barrier(signal) => drop(signal),
+            Control::Observe(observer) => return Some(observer),
+        }
+        None
+    }
 }
 
 /// Where the outcome of a message goes. Dropping it reports that the message was not handled.
@@ -130,6 +170,10 @@ impl<M: RemoteMessage> Delivered<M> {
         Delivered(Some(Delivery::Control(control)))
     }
 
+    pub(super) fn open(mut self) -> Option<Delivery<M>> {
+        self.0.take()
+    }
+
     /// The status of the actor, unless this is an item of the node itself.
     fn status(&self) -> Option<&HostedStatus> {
         let Some(Delivery::Message(queued)) = &self.0 else { return None };
@@ -138,7 +182,7 @@ impl<M: RemoteMessage> Delivered<M> {
 
     /// Pauses the actor until its lease is valid, or it is cut. Later messages stay in the mailbox.
     #[cold]
-    fn hand_over_after_pause<A: Accepts<M>>(self, context: &mut Context<A>) {
+    fn hand_over_after_pause<A: Actor<Context = Context<A>> + Handler<M>>(self, context: &mut Context<A>) {
         let pause = wrap_future::<_, A>(async move {
             if let Some(status) = self.status() {
                 status.wait_until(HostedStatus::may_take_message).await;
@@ -146,34 +190,32 @@ impl<M: RemoteMessage> Delivered<M> {
             self
         });
         context.wait(actix::ActorFutureExt::map(pause, |envelope: Self, actor: &mut A, context: &mut Context<A>| {
-            envelope.hand_to(actor, context);
+            envelope.hand_to_ordinary(actor, context);
         }));
     }
 
     /// Makes the actor handle the message. Only the generated [`Handler`] calls this.
     #[doc(hidden)]
-    pub fn hand_to<A: Accepts<M>>(mut self, actor: &mut A, context: &mut Context<A>) {
+    pub fn hand_to<A: Accepts<M>>(self, actor: &mut A, context: &mut A::Context) {
+        context.deliver(actor, self);
+    }
+
+    pub(super) fn hand_to_ordinary<A: Actor<Context = Context<A>> + Handler<M>>(
+        self,
+        actor: &mut A,
+        context: &mut Context<A>,
+    ) {
         if self.status().is_some_and(|status| !status.may_take_message()) {
             return self.hand_over_after_pause(context);
         }
-        let Some(delivery) = self.0.take() else { return };
+        let Some(delivery) = self.open() else { return };
         match delivery {
             Delivery::Message(queued) => {
                 run_handler(actor, context, queued);
                 yield_if_turn_is_over(context);
             }
-            Delivery::Control(Control::FlushMarker(batch)) => {
-                if let Some(gate) = batch.status().holding_gate() {
-                    gate.note_flush(&batch);
-                }
-            }
-            Delivery::Control(Control::Snapshot(gate)) => {
-                if !gate.take_if_requested(&*actor) {
-                    context.terminate();
-                }
-            }
-            Delivery::Control(Control::Barrier(signal)) => drop(signal),
-            Delivery::Control(Control::Observe(observer)) => {
+            Delivery::Control(control) => {
+                let Some(observer) = control.apply(&*actor, context) else { return };
                 observer.status().actor_task.note_current();
                 observer.index_task();
                 let unhosted = wrap_future::<_, A>(observer.run());
@@ -187,19 +229,16 @@ impl<M: RemoteMessage> Delivered<M> {
     }
 }
 
-fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Context<A>, queued: QueuedMessage<M>) {
-    let QueuedMessage { message, channel, trace, return_tx } = queued;
-    let status = channel.receipt().and_then(Receipt::status);
-    if status.is_some_and(|status| status.is_cut.load(Ordering::Acquire)) {
-        return QueuedMessage { message, channel, trace, return_tx }.abandon();
-    }
-    let gate = status.and_then(|status| status.snapshot_gate.get()).cloned();
+fn run_handler<A: Actor<Context = Context<A>> + Handler<M>, M: RemoteMessage>(
+    actor: &mut A,
+    context: &mut Context<A>,
+    queued: QueuedMessage<M>,
+) {
     let response_type = TypeId::of::<<A as Handler<M>>::Result>();
     let is_atomic = response_type == TypeId::of::<AtomicResponse<A, M::Result>>();
-    if gate.as_ref().is_some_and(|gate| !gate.take_if_due(&*actor, is_atomic)) {
-        context.terminate();
-        return QueuedMessage { message, channel, trace, return_tx }.abandon();
-    }
+    let Some(QueuedMessage { message, channel, trace, .. }) = queued.admit(&*actor, context, is_atomic) else { return };
+    let status = channel.receipt().and_then(Receipt::status);
+    let gate = status.and_then(|status| status.snapshot_gate.get()).cloned();
     let span = trace.map(|trace| handler_span(&trace, status.map(|status| &*status.name), M::DEF.name));
     let _entered = span.as_ref().map(Span::enter);
     let sample = status.and_then(|status| status.stats.start());
@@ -211,8 +250,7 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
         resume_unwind(panic)
     });
     // These responses are the result itself, so no channel has to be allocated to learn when it is there.
-    let is_result = response_type == TypeId::of::<M::Result>() || response_type == TypeId::of::<MessageResult<M>>();
-    let is_immediate = is_result && !gate.as_ref().is_some_and(|gate| gate.holds_answers());
+    let is_immediate = is_synchronous::<A, M>() && !gate.as_ref().is_some_and(|gate| gate.holds_answers());
     match channel {
         ReplyChannel::Tell(receipt) if is_immediate => {
             response.handle(context, None);
@@ -230,18 +268,25 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
         }
     }
     if let Some(gate) = gate {
-        take_snapshot_after_handler(&gate, actor, context);
+        take_snapshot_after_handler(&gate, actor, context, context.waiting());
     }
 }
 
-fn take_snapshot_after_handler<A: Actor<Context = Context<A>>>(
+/// Returns whether the handler of `M` always has its result when it returns.
+pub(super) fn is_synchronous<A: Handler<M>, M: Message + 'static>() -> bool {
+    let response_type = TypeId::of::<A::Result>();
+    response_type == TypeId::of::<M::Result>() || response_type == TypeId::of::<MessageResult<M>>()
+}
+
+pub(super) fn take_snapshot_after_handler(
     gate: &SnapshotGate,
-    actor: &A,
-    context: &mut Context<A>,
+    actor: &dyn Any,
+    context: &mut impl ActorContext,
+    is_waiting: bool,
 ) {
     let can_be_stored = if context.state().alive() {
         // A handler that waits in the context may have made only a part of its change.
-        context.waiting() || gate.take_if_due(actor, false)
+        is_waiting || gate.take_if_due(actor, false)
     } else {
         // The handler has stopped its actor, so there is no later chance.
         gate.take_snapshot(actor)
@@ -252,7 +297,7 @@ fn take_snapshot_after_handler<A: Actor<Context = Context<A>>>(
 }
 
 /// Runs a response that may be asynchronous, and passes its result on.
-fn run_response<A: Accepts<M>, M: RemoteMessage, R: MessageResponse<A, M> + 'static>(
+fn run_response<A: Actor<Context = Context<A>>, M: RemoteMessage, R: MessageResponse<A, M> + 'static>(
     mut response: R,
     context: &mut Context<A>,
     mut channel: ReplyChannel<M::Result>,
@@ -279,7 +324,9 @@ fn run_response<A: Accepts<M>, M: RemoteMessage, R: MessageResponse<A, M> + 'sta
         // otherwise delay the snapshot.
         context.wait(actix::ActorFutureExt::map(
             wrap_future::<_, A>(handler.wait()),
-            move |(), actor: &mut A, context: &mut Context<A>| take_snapshot_after_handler(&gate, actor, context),
+            move |(), actor: &mut A, context: &mut Context<A>| {
+                take_snapshot_after_handler(&gate, actor, context, context.waiting())
+            },
         ));
         return response.handle(context, Some(result_tx));
     }
@@ -343,7 +390,7 @@ fn instrument<A: Actor, R: 'static>(response: &mut dyn Any, span: &Span) {
 }
 
 impl<R: Serialize + DeserializeOwned + Send + 'static> ReplyChannel<R> {
-    fn receipt(&self) -> Option<&Receipt> {
+    pub(super) fn receipt(&self) -> Option<&Receipt> {
         match self {
             ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => Some(receipt),
             ReplyChannel::Ask(reply) => reply.receipt(),
@@ -352,7 +399,7 @@ impl<R: Serialize + DeserializeOwned + Send + 'static> ReplyChannel<R> {
 
     /// Takes a request out of its sender's bound when its asynchronous handler has started. Its caller waits for the answer
     /// anyway, and the handler may wait for a later message. One from another node still counts in the number.
-    fn release_request(&mut self) {
+    pub(super) fn release_request(&mut self) {
         match self {
             ReplyChannel::LocalAsk(receipt, _) => receipt.release_permit(),
             ReplyChannel::Ask(reply) => reply.receipt().into_iter().for_each(Receipt::started),
@@ -360,8 +407,15 @@ impl<R: Serialize + DeserializeOwned + Send + 'static> ReplyChannel<R> {
         }
     }
 
+    /// As [`complete`](ReplyChannel::complete). Without a result, the message is reported as not handled.
+    pub(super) fn complete_if_answered(self, result: Option<R>, sample: Option<Sample>) {
+        if let Some(result) = result {
+            self.complete(result, sample);
+        }
+    }
+
     /// Passes a handler's result on, or leaves that to the actor's snapshot gate.
-    fn complete(self, result: R, sample: Option<Sample>) {
+    pub(super) fn complete(self, result: R, sample: Option<Sample>) {
         match self {
             ReplyChannel::Tell(receipt) => complete_tell(receipt, sample),
             ReplyChannel::LocalAsk(receipt, result_tx) if let Some(gate) = receipt.holding_gate() => {

@@ -8,11 +8,11 @@ use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
 
-use actix::Addr;
 use starling_codec::DecodeError;
 use starling_context::Trace;
 
 use crate::mailbox::delivery::{Accepts, Control, Delivered, ReplyChannel};
+use crate::mailbox::kinds::{DeliveryContext, SenderOf};
 use crate::mailbox::receipt::{Receipt, Reply};
 use crate::protocol::layout::{Extension, find_difference};
 use crate::protocol::message::RemoteMessage;
@@ -43,7 +43,7 @@ pub(crate) enum LinkChannel {
     Ask(Reply),
 }
 
-/// An `Addr<A>` of any actor type.
+/// The [sending end](crate::mailbox::kinds::MailboxSender) of the mailbox of any actor.
 pub(crate) type AnyAddr = dyn Any + Send + Sync;
 /// Moves an `Option<Delivered<M>>` into the mailbox of an actor.
 pub(crate) type EnqueueFn = fn(&AnyAddr, &mut dyn Any);
@@ -73,7 +73,7 @@ impl Handling {
         }
     }
 
-    /// Decodes a message and delivers it to the actor at `addr`, which must be an `Addr<A>`. If decoding fails,
+    /// Decodes a message and delivers it to the actor at `addr`, which must be of its type. If decoding fails,
     /// `channel` comes back with the error.
     pub(crate) fn deliver(
         &self,
@@ -119,11 +119,9 @@ fn send_control<A: Accepts<M>, M: RemoteMessage>(addr: &AnyAddr, control: Contro
 }
 
 fn send_envelope<A: Accepts<M>, M: RemoteMessage>(addr: &AnyAddr, envelope: Delivered<M>) {
-    // Actors of type `A` are registered with an `Addr<A>`. If the type differs, the dropped envelope reports the
-    // message as not handled.
-    if let Some(addr) = addr.downcast_ref::<Addr<A>>() {
-        // `do_send` ignores the mailbox's bound. The sender's window is the bound instead.
-        addr.do_send(envelope);
+    // If the actor's type differs, the dropped envelope reports the message as not handled.
+    if let Some(sender) = addr.downcast_ref::<SenderOf<A>>() {
+        <A::Context as DeliveryContext<A, M>>::enqueue(sender, envelope);
     }
 }
 

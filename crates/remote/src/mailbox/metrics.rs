@@ -75,6 +75,10 @@ pub(crate) fn restart_sampling() {
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct HandlerStats {
+    /// True if handlers may end on several threads at once, as those of an inline actor do.
+    is_concurrent: bool,
+    /// The number of handlers that their callers are running. They count in no window.
+    inline_calls: AtomicU32,
     /// The number of handlers that have started in the sampling period `period`.
     recent: AtomicU32,
     period: AtomicU32,
@@ -89,10 +93,47 @@ pub(crate) struct HandlerStats {
 /// The start of a timed handler, and the number of messages that it stands for.
 pub(crate) struct Sample {
     started: Instant,
+    /// Set if the handler's time has been read already.
+    stopped_after: Option<Duration>,
     weight: u32,
 }
 
+impl Sample {
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.stopped_after.unwrap_or_else(|| self.started.elapsed())
+    }
+
+    /// Ends the handler's time, and returns it.
+    pub(crate) fn stop(&mut self) -> Duration {
+        *self.stopped_after.insert(self.started.elapsed())
+    }
+}
+
+/// Counts a handler that its caller runs, until it is dropped.
+pub(crate) struct InlineCallGuard<'a>(&'a AtomicU32);
+
+impl Drop for InlineCallGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Release);
+    }
+}
+
 impl HandlerStats {
+    pub(crate) fn new(is_concurrent: bool) -> HandlerStats {
+        HandlerStats { is_concurrent, ..HandlerStats::default() }
+    }
+
+    #[inline]
+    pub(crate) fn count_inline_call(&self) -> InlineCallGuard<'_> {
+        self.inline_calls.fetch_add(1, Ordering::AcqRel);
+        InlineCallGuard(&self.inline_calls)
+    }
+
+    pub(crate) fn inline_calls(&self) -> u64 {
+        self.inline_calls.load(Ordering::Acquire).into()
+    }
+
     /// Notes the start of a handler. `None` if this one is not timed.
     pub(crate) fn start(&self) -> Option<Sample> {
         let period = SAMPLING_PERIOD.load(Ordering::Relaxed);
@@ -107,18 +148,22 @@ impl HandlerStats {
             excess if excess.is_multiple_of(SAMPLE_STRIDE) => SAMPLE_STRIDE,
             _ => return None,
         };
-        Some(Sample { started: Instant::now(), weight })
+        Some(Sample { started: Instant::now(), stopped_after: None, weight })
     }
 
     /// Notes the end of a handler.
     pub(crate) fn finish(&self, sample: Option<Sample>) {
-        // Only the actor's thread writes, so the counters need no atomic addition.
         let add = |counter: &AtomicU64, amount: u64| {
-            counter.store(counter.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
+            if !self.is_concurrent {
+                // Only the actor's thread writes, so the counters need no atomic addition.
+                counter.store(counter.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
+            } else if amount > 0 {
+                counter.fetch_add(amount, Ordering::Relaxed);
+            }
         };
         add(&self.handled, 1);
-        let Some(Sample { started, weight }) = sample else { return };
-        let (elapsed, weight) = (started.elapsed(), u64::from(weight));
+        let Some(sample) = sample else { return };
+        let (elapsed, weight) = (sample.elapsed(), u64::from(sample.weight));
         let bucket = HandlingTimes::BOUNDS.partition_point(|bound| *bound < elapsed);
         add(&self.counts[bucket], weight);
         add(&self.sum_us, elapsed.as_micros() as u64 * weight);

@@ -97,7 +97,7 @@ impl HostedStatus {
     }
 
     /// A spawned actor that has lost its name is stopped by its node, which also reports that.
-    fn must_end(&self) -> bool {
+    pub(crate) fn must_end(&self) -> bool {
         self.is_cut.load(Ordering::Acquire)
             && self
                 .lease
@@ -115,6 +115,7 @@ impl HostedStatus {
     /// Lets no further handler start. Queued requests go back to their senders, and queued tells are reported as lost.
     pub(crate) fn cut(&self) {
         self.is_cut.store(true, Ordering::Release);
+        self.observer_waker.wake();
         if let Some(lease) = &self.lease {
             lease.wake();
         }

@@ -35,6 +35,12 @@ impl Receipt {
         Receipt(Some(flow))
     }
 
+    /// The receipt of a running handler whose message has never had a permit. It counts in the mailbox depth.
+    pub(crate) fn without_permit(flow: Arc<dyn FlowControl>) -> Receipt {
+        flow.status().released.fetch_add(1, Ordering::Relaxed);
+        Receipt::new(Arc::new(ReleasedFlow(flow)))
+    }
+
     /// Drops the receipt without a report.
     pub(crate) fn forget(mut self) {
         self.0 = None;

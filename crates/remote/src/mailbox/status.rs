@@ -33,6 +33,7 @@ pub(crate) struct HostedStatus {
     pub(crate) is_observed: AtomicBool,
     /// True once the `HostedActor` is dropped, which wakes the observer.
     pub(crate) is_unhosted: AtomicBool,
+    /// Wakes the observer of an ordinary actor, or the task of an inline one.
     pub(crate) observer_waker: AtomicWaker,
     pub(crate) actor_task: ActorTask,
     /// The number of running handlers whose messages no longer count in a window.
@@ -43,7 +44,13 @@ pub(crate) struct HostedStatus {
 }
 
 impl HostedStatus {
-    pub(crate) fn new(node: NodeId, name: &str, is_spawned: bool, lease: Option<NameLease>) -> HostedStatus {
+    pub(crate) fn new(
+        node: NodeId,
+        name: &str,
+        is_spawned: bool,
+        is_inline: bool,
+        lease: Option<NameLease>,
+    ) -> HostedStatus {
         let is_observed = AtomicBool::new(true);
         HostedStatus {
             node,
@@ -51,6 +58,7 @@ impl HostedStatus {
             name: name.into(),
             is_spawned,
             lease,
+            stats: HandlerStats::new(is_inline),
             is_observed,
             ..HostedStatus::default()
         }

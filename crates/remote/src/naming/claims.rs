@@ -18,6 +18,7 @@ use crate::actors::{Actors, CONCURRENT_QUERIES, REQUEST_TIMEOUT};
 use crate::addr::RemoteAddr;
 use crate::error::RegisterError;
 use crate::hosting::hosted::HostedActor;
+use crate::mailbox::kinds::MailboxSender;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::wire::{ActorInfo, ClaimState, ToHost};
 
@@ -69,7 +70,16 @@ impl Actors {
         name: impl Into<String>,
         addr: Addr<A>,
     ) -> Result<RemoteAddr<A>, RegisterError> {
-        let (name, deadline) = (name.into(), Instant::now() + RIVALS_TIMEOUT);
+        self.register_mailbox(name.into(), addr).await
+    }
+
+    /// As [`register`](Actors::register), for either kind of actor.
+    pub(super) async fn register_mailbox<S: MailboxSender>(
+        &self,
+        name: String,
+        addr: S,
+    ) -> Result<RemoteAddr<S::Actor>, RegisterError> {
+        let deadline = Instant::now() + RIVALS_TIMEOUT;
         self.check_open().map_err(|error| not_known(&name, error.to_string()))?;
         let hosted = loop {
             if let Ok(hosted) = self.table().register(&name, addr.clone(), None)? {

@@ -6,17 +6,15 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::dev::channel::{self, AddressReceiver};
-use actix::{Actor, Addr, Context};
+use actix::Actor;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::Actors;
 use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
+use crate::mailbox::kinds::{HostedContext, ReceiverOf};
 use crate::mailbox::pausing::ActorLease;
 
-/// actix's default.
-pub const MAILBOX_CAPACITY: usize = 16;
 /// The longest time for which a name may be taken, and yet have no holder that a lookup finds.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,11 +38,11 @@ impl Actors {
     /// The implementation of `NodeHandle::lookup_or_start`. `start` gets the mailbox and the lease, and `may_start` is
     /// false on a node that is leaving.
     #[doc(hidden)]
-    pub async fn lookup_or_start<A: Actor<Context = Context<A>>>(
+    pub async fn lookup_or_start<A: Actor<Context: HostedContext<A>>>(
         &self,
         name: String,
         may_start: impl Fn() -> bool,
-        start: impl FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()>,
+        start: impl FnOnce(ReceiverOf<A>, ActorLease) -> io::Result<()>,
     ) -> Result<RemoteAddr<A>, StartError> {
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
         let mut has_lost = false;
@@ -62,8 +60,8 @@ impl Actors {
             if std::mem::replace(&mut has_lost, true) {
                 sleep(RETRY_INTERVAL).await;
             }
-            let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
-            match self.register(name.clone(), Addr::new(sender)).await {
+            let (sender, mailbox) = A::Context::new_mailbox();
+            match self.register_mailbox(name.clone(), sender).await {
                 // Nothing is awaited from here on, so a cancelled call leaves no name without an actor.
                 Ok(addr) => {
                     // The name may be lost already.

@@ -43,6 +43,8 @@ pub(crate) struct Address {
     actors: OnceLock<Actors>,
     /// Set by the first call.
     order: OnceLock<Arc<SendOrder>>,
+    /// The first inline actor of this node that the address has led to. Such an actor ends regardless of this reference.
+    pub(super) inline_holder: OnceLock<Arc<HostedActor>>,
     /// Set by the first tell.
     lost: OnceLock<Arc<LostTells>>,
     /// True during a lookup in the background, and the pause after it.
@@ -140,6 +142,7 @@ impl Address {
             is_on_demand: false,
             actors: actors.map_or_else(OnceLock::new, OnceLock::from),
             order: OnceLock::new(),
+            inline_holder: OnceLock::new(),
             lost: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
             state: Mutex::new(AddressState { location: (node, actor), route, local_tells: None, told_targets: vec![] }),
@@ -173,6 +176,17 @@ impl Address {
         }
         let actors = self.actors()?;
         Ok(self.order.get_or_init(|| actors.send_order(self.name.as_deref())))
+    }
+
+    /// Lets a new address lead to an inline actor of this node without any lookup.
+    pub(crate) fn set_inline_holder(&self, actors: &Actors, hosted: Arc<HostedActor>) {
+        self.order.get_or_init(|| hosted.send_order.get_or_init(|| actors.send_order(self.name.as_deref())).clone());
+        self.inline_holder.get_or_init(|| hosted);
+    }
+
+    /// Notes a tell whose handler has panicked in its caller.
+    pub(super) fn note_lost_tell(&self) {
+        self.lost.get_or_init(Arc::default).add(1, NoReply::Stopped);
     }
 
     /// The route to the actor. If a named actor is gone, the route to the name's next holder. Lost tells are reported

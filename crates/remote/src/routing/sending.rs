@@ -2,6 +2,7 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +23,13 @@ use crate::hosting::hosted::HostedActor;
 use crate::links::peer::{LinkLost, NotSent, RemoteTarget, ReplyResult};
 use crate::mailbox::delivery::{Delivered, ReplyChannel};
 use crate::mailbox::dispatch::EnqueueFn;
+use crate::mailbox::inline::InlineCall;
 use crate::mailbox::receipt::Receipt;
 use crate::mailbox::spans::trace_message;
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::message_type::MessageType;
 use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW};
+use crate::routing::inline::poll_after_inline_call;
 use crate::routing::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
 use crate::routing::turns::pause_before_retry;
 
@@ -37,8 +40,19 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) type FindEnqueue = fn(&HostedActor) -> Option<EnqueueFn>;
 
 impl Address {
-    pub(crate) async fn tell<M: RemoteMessage>(&self, message: M, find: FindEnqueue) -> Result<(), RemoteError> {
+    pub(crate) async fn tell<M: RemoteMessage>(
+        &self,
+        message: M,
+        find: FindEnqueue,
+        inline: Option<InlineCall<M>>,
+    ) -> Result<(), RemoteError> {
         let (mut message, mut expires_at, mut is_moving) = (Some(message), None, false);
+        if let Some(inline) = inline
+            && self.tell_inline(inline, &mut message)?
+        {
+            poll_fn(poll_after_inline_call).await;
+            return Ok(());
+        }
         let mut place = self.send_order()?.begin_call();
         // A loop of tells must yield now and then.
         place.keep_during(pin!(consume_budget())).await;

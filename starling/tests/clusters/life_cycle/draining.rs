@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use starling::{NotReady, RemoteError};
 
+use super::kind;
 use super::till::{
-    Command, Errand, Probe, Till, assert_waits, leader, register_till, service, service_with_drain, spawn_till,
-    start_till, total, until,
+    Command, Errand, Probe, Till, assert_waits, claim_till, leader, register_till, service, service_with_drain,
+    spawn_till, total, until,
 };
 use crate::common::{connect, eventually, with_timeout};
 
@@ -166,7 +167,7 @@ async fn stop_actor_frees_the_name_after_the_handlers() {
     let mut stopping = Box::pin(leader.stop_actor("stopped"));
     assert_waits(&mut stopping).await;
     eventually(async || till.do_send(Command::Pay(0)).err()).await;
-    let mut successor = Box::pin(leader.register("stopped", start_till(&leader, "stopped", 0)));
+    let mut successor = Box::pin(claim_till(&leader, "stopped", 0));
     assert_waits(&mut successor).await;
     drop(successor);
     probe.gate.add_permits(1);
@@ -201,7 +202,11 @@ async fn a_drain_does_not_wait_for_the_handler_that_has_asked_for_it() {
     let (registered, probe) = (register_till(&host, "closing").await, Probe::of("closing"));
     *probe.node.lock().unwrap() = Some(host);
     registered.tell(Errand::ShutDown).await.unwrap();
-    probe.wait_until_held(1).await;
+    if kind::FUTURES_OUTLIVE_ACTOR {
+        probe.wait_until_held(1).await;
+    } else {
+        until(|| probe.stopped.load(SeqCst) == 1).await;
+    }
 
     let host = service(&leader).await;
     let spawned = spawn_till(&leader, &host, "departing").await;

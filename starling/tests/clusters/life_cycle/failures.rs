@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use starling::actix::{Actor, Context, Handler, Message};
+use starling::actix::{Actor, Handler, Message};
 use starling::mesh::parse_addr;
 use starling::{
     ActorEnv, ActorsError, BoxError, DataDir, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor,
     RemoteAddr, RemoteError, RemoteMessage, Restart, SpawnError,
 };
 
+use super::kind::Context;
 use super::till::{Command, Probe, Till, leader, register_till, service, spawn_till, total, until};
 use crate::common::{eventually, with_timeout};
 

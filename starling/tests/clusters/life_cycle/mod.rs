@@ -7,3 +7,5 @@ mod names;
 mod order;
 mod system;
 mod till;
+
+use crate::kinds::ordinary as kind;

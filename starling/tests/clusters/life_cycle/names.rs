@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use starling::{Node, NodeRole, RegisterError, RemoteAddr, SpawnError};
 
-use super::till::{Command, Probe, Till, leader, register_till, service, start_till, total, until};
+use super::till::{Command, Probe, Till, claim_till, leader, register_till, service, total, until};
 use crate::common::{node, with_timeout};
 
 async fn find_or_register(node: &Node, name: &str) -> RemoteAddr<Till> {
@@ -14,7 +14,7 @@ async fn find_or_register(node: &Node, name: &str) -> RemoteAddr<Till> {
         if let Ok(till) = node.lookup(name).await {
             return till;
         }
-        if let Ok(till) = node.register(name, start_till(node, name, 0)).await {
+        if let Ok(till) = claim_till(node, name, 0).await {
             return till;
         }
     }
@@ -41,7 +41,7 @@ async fn one_claimant_wins_without_a_scheduler() {
     let nodes = [service(&first).await, service(&first).await, first];
     until(|| nodes.iter().all(|node| node.mesh().members().len() == 3)).await;
     for name in (0..10).map(|number| format!("claimed-{number}")) {
-        let claims = nodes.iter().chain(&nodes).map(|node| node.register(&name, start_till(node, &name, 0)));
+        let claims = nodes.iter().chain(&nodes).map(|node| claim_till(node, &name, 0));
         let outcomes = with_timeout(join_all(claims)).await;
         let winners: Vec<_> = outcomes.iter().flatten().map(RemoteAddr::node).collect();
         assert_eq!(winners.len(), 1, "{outcomes:?}");
@@ -57,15 +57,15 @@ async fn one_claimant_wins_without_a_scheduler() {
 async fn a_claim_that_is_pending_or_cancelled_gets_no_messages() {
     let leader = leader().await;
     let other = service(&leader).await;
-    leader.register("held", start_till(&leader, "held", 70)).await.unwrap();
-    let mut pending = Box::pin(other.register("held", start_till(&other, "held", 0)));
+    claim_till(&leader, "held", 70).await.unwrap();
+    let mut pending = Box::pin(claim_till(&other, "held", 0));
     assert!((&mut pending).now_or_never().is_none());
     assert_eq!(total(&other.lookup("held").await.unwrap()).await, 70);
     drop(pending);
     assert_eq!(total(&other.lookup("held").await.unwrap()).await, 70);
 
     // The directory grants this claim, but nobody takes the answer.
-    drop(other.register("abandoned", start_till(&other, "abandoned", 0)).now_or_never());
+    drop(claim_till(&other, "abandoned", 0).now_or_never());
     register_till(&leader, "abandoned").await;
 }
 

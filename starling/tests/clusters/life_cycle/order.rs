@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use starling::actix::{Actor, Context, Handler, Message, MessageResult};
-use starling::{
-    ActorEnv, BoxError, Node, Placement, RemoteActor, RemoteAddr, RemoteError, RemoteMessage, Snapshot, Threads,
-};
+use starling::actix::{Actor, Handler, Message, MessageResult};
+use starling::{ActorEnv, BoxError, Node, Placement, RemoteActor, RemoteAddr, RemoteError, RemoteMessage, Snapshot};
 
+use super::kind::{self, Context};
 use super::till::{Probe, assert_waits, leader, service, service_with_drain, until};
 use crate::common::{eventually, with_timeout};
 
@@ -59,7 +58,7 @@ impl Handler<Entry> for Journal {
     fn handle(&mut self, entry: Entry, _: &mut Context<Journal>) -> MessageResult<Entry> {
         match entry {
             Entry::Note(number) => self.0.push(number),
-            Entry::Block(probe) => futures::executor::block_on(tokio::task::unconstrained(Probe::of(&probe).hold())),
+            Entry::Block(probe) => kind::block_on(Probe::of(&probe).hold()),
             Entry::Panic => panic!("the test has asked for a panic"),
             Entry::Read => return MessageResult(self.0.clone()),
         }
@@ -72,8 +71,7 @@ async fn spawn_journal(sender: &Node, host: &Node) -> RemoteAddr<Journal> {
 }
 
 async fn register_journal(host: &Node) -> RemoteAddr<Journal> {
-    let journal = host.start_actor_on(Threads::Own, |_| Journal(Vec::new())).unwrap();
-    with_timeout(host.register("journal", journal)).await.unwrap()
+    with_timeout(kind::register(host, "journal", Journal(Vec::new()))).await.unwrap()
 }
 
 /// Every third number is a tell.
@@ -191,8 +189,7 @@ async fn a_waiting_call_that_is_not_polled_delays_later_ones_only_briefly() {
     leader.actors().unregister("journal");
     let mut neglected = journal.send(Entry::Note(1)).into_future();
     assert!((&mut neglected).now_or_never().is_none());
-    let successor = leader.start_actor_on(Threads::Own, |_| Journal(Vec::new())).unwrap();
-    eventually(async || leader.register("journal", successor.clone()).await.ok()).await;
+    eventually(async || kind::register(&leader, "journal", Journal(Vec::new())).await.ok()).await;
 
     with_timeout(journal.send(Entry::Note(0))).await.unwrap();
     with_timeout(neglected).await.unwrap();
@@ -206,8 +203,7 @@ async fn do_send_is_refused_only_behind_the_waiting_calls_of_its_own_task() {
     leader.actors().unregister("journal");
     let mut waiting = journal.send(Entry::Note(1)).into_future();
     assert!((&mut waiting).now_or_never().is_none());
-    let successor = leader.start_actor_on(Threads::Own, |_| Journal(Vec::new())).unwrap();
-    let successor = eventually(async || leader.register("journal", successor.clone()).await.ok()).await;
+    let successor = eventually(async || kind::register(&leader, "journal", Journal(Vec::new())).await.ok()).await;
 
     let from_other_task = successor.clone();
     assert!(tokio::spawn(async move { from_other_task.do_send(Entry::Note(0)).is_ok() }).await.unwrap());

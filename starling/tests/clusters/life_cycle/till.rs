@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling::actix::fut::{ActorFutureExt, wrap_future};
-use starling::actix::{Actor, ActorContext, Addr, Context, Handler, Message, ResponseActFuture, ResponseFuture};
+use starling::actix::{Actor, ActorContext, Handler, Message};
 use starling::mesh::parse_addr;
 use starling::{
-    ActorEnv, BoxError, MeshOptions, Node, NodeConfig, NodeRole, Placement, RemoteActor, RemoteAddr, RemoteMessage,
-    Snapshot,
+    ActorEnv, BoxError, MeshOptions, Node, NodeConfig, NodeRole, Placement, RegisterError, RemoteActor, RemoteAddr,
+    RemoteMessage, Snapshot,
 };
 use tokio::sync::Semaphore;
 
+use super::kind::{self, Context};
 use crate::common::{eventually, node, with_timeout};
 
 /// Lets a test watch and hold back the tills of one name. Tests may share a process, so each has names of its own.
@@ -109,23 +109,22 @@ pub(super) enum Command {
 }
 
 impl Handler<Command> for Till {
-    type Result = starling::actix::ActorResponse<Till, u64>;
+    type Result = kind::Response<Till, u64>;
 
     fn handle(&mut self, command: Command, context: &mut Context<Till>) -> Self::Result {
         match command {
             Command::Pay(amount) => self.total += amount,
             Command::PayLater(amount, _) => {
-                let held: ResponseActFuture<Till, ()> = Box::pin(wrap_future(self.probe.clone().hold()));
-                return Self::Result::r#async(held.map(move |(), till, _| {
+                return kind::after(context, self.probe.clone().hold(), move |(), till, _| {
                     till.total += amount;
                     till.total
-                }));
+                });
             }
-            Command::Block => futures::executor::block_on(tokio::task::unconstrained(self.probe.clone().hold())),
+            Command::Block => kind::block_on(self.probe.clone().hold()),
             Command::Panic => panic!("on purpose"),
             Command::Close => context.stop(),
         }
-        Self::Result::reply(self.total)
+        kind::reply(self.total)
     }
 }
 
@@ -139,11 +138,11 @@ pub(super) enum Errand {
 }
 
 impl Handler<Errand> for Till {
-    type Result = ResponseFuture<()>;
+    type Result = kind::FutureResponse<()>;
 
     fn handle(&mut self, errand: Errand, _: &mut Context<Till>) -> Self::Result {
         let (env, probe) = (self.env.clone(), self.probe.clone());
-        Box::pin(async move {
+        kind::respond_with(async move {
             match (errand, env) {
                 (Errand::StopItself, Some(env)) => env.cluster().await.unwrap().stop_actor(env.name()).await.unwrap(),
                 (Errand::StopItself, None) => panic!("it is not spawned"),
@@ -157,13 +156,12 @@ impl Handler<Errand> for Till {
     }
 }
 
-pub(super) fn start_till(node: &Node, name: &str, total: u64) -> Addr<Till> {
-    let probe = Probe::of(name);
-    node.start_actor(move |_| Till { total, probe, env: None }).unwrap()
+pub(super) async fn claim_till(node: &Node, name: &str, total: u64) -> Result<RemoteAddr<Till>, RegisterError> {
+    kind::register(node, name, Till { total, probe: Probe::of(name), env: None }).await
 }
 
 pub(super) async fn register_till(node: &Node, name: &str) -> RemoteAddr<Till> {
-    with_timeout(node.register(name, start_till(node, name, 0))).await.unwrap()
+    with_timeout(claim_till(node, name, 0)).await.unwrap()
 }
 
 /// The address belongs to `sender`.
