@@ -157,6 +157,7 @@ nav:
       - internals/mesh.md
       - internals/exchange.md
       - internals/queries.md
+      - internals/inline-actors.md
       - internals/entities.md
       - internals/arrays.md
       - internals/python.md
