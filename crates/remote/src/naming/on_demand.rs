@@ -11,8 +11,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::dev::channel::{self, AddressReceiver};
-use actix::{Actor, Addr, Context};
+use actix::Actor;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use starling_core::directory::Holder;
@@ -21,12 +20,11 @@ use tokio::time::{Instant, sleep};
 use crate::actors::Actors;
 use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
+use crate::mailbox::kinds::{HostedContext, ReceiverOf};
 use crate::mailbox::pausing::ActorLease;
 use crate::routing::pending_start::{PendingStart, RepeatStart};
 use crate::routing::route::Route;
 
-/// actix's default.
-pub const MAILBOX_CAPACITY: usize = 16;
 /// The longest time for which a name may be taken, and yet have no holder that a lookup finds.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -50,11 +48,11 @@ impl Actors {
     /// The implementation of `NodeHandle::lookup_or_start`. `start` gets the mailbox and the lease, and `may_start` is
     /// false on a node that is leaving.
     #[doc(hidden)]
-    pub async fn lookup_or_start<A: Actor<Context = Context<A>>>(
+    pub async fn lookup_or_start<A: Actor<Context: HostedContext<A>>>(
         &self,
         name: String,
         may_start: impl Fn() -> bool + Send + Sync + 'static,
-        start: impl FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()> + Send + 'static,
+        start: impl FnOnce(ReceiverOf<A>, ActorLease) -> io::Result<()> + Send + 'static,
     ) -> Result<RemoteAddr<A>, StartError> {
         self.check_open()?;
         if let Some(hosted) = self.named(&name).filter(|hosted| hosted.type_name == type_name::<A>()) {
@@ -100,9 +98,9 @@ struct StartCall<A, MayStart, Start> {
 
 impl<A, MayStart, Start> StartCall<A, MayStart, Start>
 where
-    A: Actor<Context = Context<A>>,
+    A: Actor<Context: HostedContext<A>>,
     MayStart: Fn() -> bool + Send + Sync,
-    Start: FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()> + Send,
+    Start: FnOnce(ReceiverOf<A>, ActorLease) -> io::Result<()> + Send,
 {
     /// Does not read the cache. The box keeps the future of a call small that needs no lookup.
     fn find_or_start<'a>(
@@ -142,8 +140,8 @@ where
 
     /// `None` if the name was won, and is lost already.
     async fn claim_and_start(&self, actors: &Actors, name: &str) -> Result<Option<RemoteAddr<A>>, StartError> {
-        let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
-        let addr = actors.register(name, Addr::new(sender)).await?;
+        let (sender, mailbox) = A::Context::new_mailbox();
+        let addr = actors.register_mailbox(name.to_owned(), sender).await?;
         // Nothing is awaited from here on, so a cancelled call leaves no name without an actor.
         let Some(hosted) = actors.hosted(addr.location().1) else { return Ok(None) };
         hosted.status.is_on_demand.store(true, Ordering::Release);
@@ -158,9 +156,9 @@ where
 
 impl<A, MayStart, Start> RepeatStart for StartCall<A, MayStart, Start>
 where
-    A: Actor<Context = Context<A>>,
+    A: Actor<Context: HostedContext<A>>,
     MayStart: Fn() -> bool + Send + Sync,
-    Start: FnOnce(AddressReceiver<A>, ActorLease) -> io::Result<()> + Send,
+    Start: FnOnce(ReceiverOf<A>, ActorLease) -> io::Result<()> + Send,
 {
     fn repeat<'a>(&'a self, actors: &'a Actors, name: &'a str) -> BoxFuture<'a, Result<Holder, RemoteError>> {
         Box::pin(async move {
