@@ -100,7 +100,8 @@ impl NodeHandle {
     /// wins. So of all concurrent calls in the cluster, only one runs its `create_actor`.
     ///
     /// Call this for each request: the node caches where the names are. If the holder on another node turns out to have
-    /// ended before it got the address's first message, the address repeats this call. It keeps `create_actor` until then.
+    /// ended before it got the address's first message, the address repeats this call, provided that the call is at most
+    /// 5 s old. The address keeps `create_actor` until that message.
     ///
     /// Nobody restarts the actor after its end or the loss of its node. So a `send` to this address does not wait while
     /// the name is free: it fails with [`RemoteError::NotHeld`], and the next call of this function starts a new actor.
@@ -120,7 +121,7 @@ impl NodeHandle {
     }
 
     /// As [`lookup_or_start`](NodeHandle::lookup_or_start), for an [inline actor](starling_remote::InlineContext).
-    /// `create_actor` runs in the caller, and gets the actor's own address.
+    /// `create_actor` gets the actor's own address. It runs in this call, or in the `send` or `tell` that repeats the call.
     ///
     /// # Errors
     /// As [`lookup_or_start`](NodeHandle::lookup_or_start).

@@ -150,3 +150,14 @@ async fn an_address_that_has_reached_its_actor_drops_the_closure_and_starts_no_o
     let found = setup.caller.lookup::<Journal>("journal").await;
     assert!(matches!(found, Err(RemoteError::NotHeld { .. })), "{found:?}");
 }
+
+#[tokio::test]
+async fn an_address_that_is_kept_unused_starts_no_actor() {
+    let setup = Setup::start().await;
+    let journal = setup.stale_journal().await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    let error = with_timeout(journal.send(Entry::Append(1)).deadline(Duration::MAX)).await.unwrap_err();
+    assert!(matches!(error, RemoteError::NotHeld { .. }), "{error:?}");
+    assert_eq!((setup.created(), Arc::strong_count(&setup.created)), (1, 1));
+}

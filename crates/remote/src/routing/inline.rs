@@ -15,6 +15,7 @@ use tokio::time::timeout_at;
 use crate::deadlock::graph::WaitKind;
 use crate::error::RemoteError;
 use crate::flow::deadline::deadline_after;
+use crate::flow::send_order::Place;
 use crate::hosting::hosted::HostedActor;
 use crate::mailbox::inline::{CallOutcome, Caller, InlineCall, is_in_turn};
 use crate::protocol::message::RemoteMessage;
@@ -91,7 +92,10 @@ impl<M: RemoteMessage> Request<M> {
     fn call_or_send(self, inline: InlineCall<M>) -> Stage<M> {
         let Request { address, message, deadline, find } = self;
         let mut message = Some(message);
-        match (address.call_inline(inline, &mut message, Purpose::Ask), message) {
+        let outcome = address
+            .send_order()
+            .and_then(|order| address.call_inline(inline, &mut message, Purpose::Ask, &mut order.begin_call()));
+        match (outcome, message) {
             (Ok(CallOutcome::Answered(answer)), _) => Stage::Answered(Some(Ok(answer))),
             (Ok(CallOutcome::Declined), Some(message)) => {
                 Request { address, message, deadline, find }.send_to_mailbox()
@@ -109,7 +113,7 @@ impl<M: RemoteMessage> Request<M> {
 /// Makes a loop of inline calls yield now and then. That happens after the handler, so that no later message can overtake
 /// this one. Within a turn, the turn's own budget does this.
 #[inline]
-pub(super) fn poll_after_inline_call(task: &mut Context<'_>) -> Poll<()> {
+fn poll_after_inline_call(task: &mut Context<'_>) -> Poll<()> {
     if !is_in_turn() {
         ready!(poll_proceed(task)).made_progress();
     }
@@ -122,8 +126,9 @@ impl Address {
         &self,
         inline: InlineCall<M>,
         message: &mut Option<M>,
+        place: &mut Place<'_>,
     ) -> Result<bool, RemoteError> {
-        if matches!(self.call_inline(inline, message, Purpose::Tell)?, CallOutcome::Failed) {
+        if matches!(self.call_inline(inline, message, Purpose::Tell, place)?, CallOutcome::Failed) {
             self.note_lost_tell();
         }
         Ok(message.is_none())
@@ -134,11 +139,12 @@ impl Address {
         inline: InlineCall<M>,
         message: &mut Option<M>,
         purpose: Purpose,
+        place: &mut Place<'_>,
     ) -> Result<CallOutcome<M::Result>, RemoteError> {
         let Some(hosted) = self.find_inline_holder() else { return Ok(CallOutcome::Declined) };
         self.check_lost_tells()?;
         // Earlier calls may wait for room in the window, or return from the name's last holder.
-        if self.send_order()?.begin_call().take_turn(hosted.id).is_err() {
+        if place.take_turn(hosted.id).is_err() {
             return Ok(CallOutcome::Declined);
         }
         let caller =

@@ -2,9 +2,10 @@
 //!
 //! The remote holder that the call has found may have ended already, since both the cache and the directory learn of that
 //! late. So until a message has reached the holder, the address can repeat the call. It does so only for a message that
-//! is known not to be handled. From then on it is an ordinary address, which starts nothing.
+//! is known not to be handled, and only shortly after the call. From then on it is an ordinary address, which starts nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -16,6 +17,10 @@ use crate::actors::Actors;
 use crate::error::RemoteError;
 use crate::links::peer::RemoteTarget;
 use crate::routing::route::Address;
+
+/// The time after a call in which its repetition may begin. An address that is kept for longer must not revive an actor that
+/// has ended meanwhile.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A call of `lookup_or_start` that can be repeated. It starts at most one actor, however often that happens.
 pub(crate) trait RepeatStart: Send + Sync {
@@ -61,7 +66,10 @@ impl Address {
     /// Finds the holder of the address's name, or starts one if that is still owed.
     pub(super) async fn find_holder(&self, name: &str) -> Result<Holder, RemoteError> {
         let actors = self.actors()?;
-        let Some(pending) = self.pending_start() else { return actors.find(name).await };
+        let Some(pending) = self.pending_start().filter(|pending| pending.called_at.elapsed() < REPEAT_TIMEOUT) else {
+            self.take_pending_start();
+            return actors.find(name).await;
+        };
         let holder = pending.call.repeat(actors, name).await?;
         if holder.node == actors.node() {
             self.take_pending_start();

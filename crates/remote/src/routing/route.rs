@@ -244,6 +244,8 @@ impl Address {
         if self.is_resolving.swap(true, Ordering::AcqRel) {
             return;
         }
+        // The message was refused, so nothing would use a new actor.
+        self.take_pending_start();
         let (address, name) = (self.clone(), name.to_owned());
         actors.runtime().spawn(async move {
             if let Err(error) = address.resolve_name(&name).await {

@@ -2,7 +2,6 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,6 @@ use crate::mailbox::spans::trace_message;
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::message_type::MessageType;
 use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW};
-use crate::routing::inline::poll_after_inline_call;
 use crate::routing::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
 use crate::routing::turns::pause_before_retry;
 
@@ -47,15 +45,14 @@ impl Address {
         inline: Option<InlineCall<M>>,
     ) -> Result<(), RemoteError> {
         let (mut message, mut expires_at, mut is_moving) = (Some(message), None, false);
+        let mut place = self.send_order()?.begin_call();
+        // A loop of tells must yield now and then. That happens first, so that a cancelled tell has not been handled.
+        place.keep_during(pin!(consume_budget())).await;
         if let Some(inline) = inline
-            && self.tell_inline(inline, &mut message)?
+            && self.tell_inline(inline, &mut message, &mut place)?
         {
-            poll_fn(poll_after_inline_call).await;
             return Ok(());
         }
-        let mut place = self.send_order()?.begin_call();
-        // A loop of tells must yield now and then.
-        place.keep_during(pin!(consume_budget())).await;
         loop {
             let Err(error) = self.tell_once(&mut message, find, &mut place).await else { return Ok(()) };
             is_moving |= self.is_moving();
@@ -151,11 +148,14 @@ impl Address {
 
     /// The caller has acquired a permit of the actor's window, and room for the payload.
     fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &mut Vec<u8>) -> Result<(), RemoteError> {
+        target.tell(&MessageType::of::<M>(), payload, self.trace::<M>().as_ref()).map_err(
+            |not_sent| match not_sent {
+                NotSent::LinkLost(lost) => self.node_lost_error(lost),
+                NotSent::Closing => self.stopped_error(),
+            },
+        )?;
         self.take_pending_start();
-        target.tell(&MessageType::of::<M>(), payload, self.trace::<M>().as_ref()).map_err(|not_sent| match not_sent {
-            NotSent::LinkLost(lost) => self.node_lost_error(lost),
-            NotSent::Closing => self.stopped_error(),
-        })
+        Ok(())
     }
 
     fn trace<M: RemoteMessage>(&self) -> Option<Trace> {

@@ -42,6 +42,18 @@ async fn the_caller_runs_an_idle_actor_and_the_tells_of_its_handler() {
 }
 
 #[tokio::test]
+async fn a_cancelled_tell_is_not_handled() {
+    let (_node, [tally], _) = ring().await;
+    warm_up(&tally).await;
+    let count_before = tally.send(Step::Read).await.unwrap();
+    tokio::task::yield_now().await;
+    // Without a further yield, the task's budget runs out, and the remaining tells are pending.
+    let completed = (0..1_000).filter_map(|_| tally.tell(Step::Count).now_or_never()).count() as u64;
+    assert!((1..1_000).contains(&completed), "{completed}");
+    assert_eq!(with_timeout(tally.send(Step::Read)).await, Ok(count_before + completed));
+}
+
+#[tokio::test]
 async fn do_send_runs_no_handler_and_the_mailbox_is_bounded() {
     let (node, [tally], shared) = ring().await;
     let handled = node.actors().metrics()[0].handled;

@@ -83,14 +83,17 @@ impl<A: InlineActor> InlineContext<A> {
         InlineFuture::fallible(async move {
             let output = future.await;
             let (result_tx, result_rx) = oneshot::channel();
-            mailbox.push(Box::new(move |actor, context| {
-                // The mailbox of an actor that is cut is emptied even without a lease.
-                if !context.status.is_cut.load(Ordering::Acquire) || context.status.holds_lease() {
-                    // The actor's task may have dropped the receiver.
-                    drop(result_tx.send(finish(output, actor, context)));
-                    context.note_change(actor);
-                }
-            }));
+            mailbox.push(
+                true,
+                Box::new(move |actor, context| {
+                    // The mailbox of an actor that is cut is emptied even without a lease.
+                    if !context.status.is_cut.load(Ordering::Acquire) || context.status.holds_lease() {
+                        // The actor's task may have dropped the receiver.
+                        drop(result_tx.send(finish(output, actor, context)));
+                        context.note_change(actor);
+                    }
+                }),
+            );
             result_rx.await.ok()
         })
     }

@@ -11,7 +11,7 @@ use super::context::{InlineActor, InlineContext};
 use super::mailbox::{InlineSender, Mailbox};
 use super::response::{Response, open_response};
 use super::task::InlineReceiver;
-use crate::mailbox::delivery::{Delivered, Delivery, QueuedMessage};
+use crate::mailbox::delivery::{Delivered, Delivery, QueuedMessage, is_synchronous};
 use crate::mailbox::kinds::{DeliveryContext, HostedContext};
 use crate::mailbox::metrics::Sample;
 use crate::mailbox::receipt::Receipt;
@@ -37,7 +37,7 @@ where
     const INLINE_CALL: Option<InlineCall<M>> = Some(InlineCall::of::<A>());
 
     fn enqueue(InlineSender(mailbox): &InlineSender<A>, envelope: Delivered<M>) {
-        mailbox.push(Box::new(move |actor, context| context.deliver(actor, envelope)));
+        mailbox.push(is_synchronous::<A, M>(), Box::new(move |actor, context| context.deliver(actor, envelope)));
     }
 
     fn deliver(&mut self, actor: &mut A, envelope: Delivered<M>) {

@@ -92,7 +92,10 @@ impl<A: InlineActor> Mailbox<A> {
     }
 
     /// Queues an envelope. It runs none of the program's code, since the sender may hold a lock.
-    pub(super) fn push(self: &Arc<Self>, envelope: Envelope<A>) {
+    ///
+    /// The current turn takes on only a synchronous envelope. A future would begin with the task-local values of the turn's
+    /// caller, which does not wait for it.
+    pub(super) fn push(self: &Arc<Self>, is_synchronous: bool, envelope: Envelope<A>) {
         let mut state = self.state.lock();
         if state.is_closed {
             drop(state);
@@ -102,7 +105,7 @@ impl<A: InlineActor> Mailbox<A> {
         if state.slot.is_none() {
             return;
         }
-        let is_deferred = state.is_fast && state.queue.len() == 1 && turn::defer(|| self.clone());
+        let is_deferred = is_synchronous && state.is_fast && state.queue.len() == 1 && turn::defer(|| self.clone());
         if !is_deferred {
             wake_task(state);
         }

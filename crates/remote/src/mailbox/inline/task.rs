@@ -97,10 +97,11 @@ impl<A: InlineActor> InlineReceiver<A> {
         }
         take_turn(|| self.handle_envelopes(status));
         let has_more = self.mailbox.register_task(task.waker(), &mut self.futures);
-        let holds_lease = status.holds_lease();
+        // A caller's thread may complete a future and end the actor at any time. That future must be polled once more.
+        let (is_open, holds_lease) = (self.mailbox.is_open(), status.holds_lease());
         while holds_lease && self.futures.poll_next_unpin(task) == Poll::Ready(Some(())) {}
         let is_paused = !holds_lease && !status.is_cut.load(Ordering::Acquire);
-        if !self.mailbox.is_open() {
+        if !is_open {
             Poll::Ready(false)
         } else if has_more || is_paused {
             Poll::Ready(true)
