@@ -24,6 +24,7 @@ OLDEST_KNOWN: Final[dict[str, Version]] = {
     "fsspec": (2024, 2),
     "h5py": (3, 10),
     "icechunk": (1, 1),
+    "joblib": (1, 4),
     "netCDF4": (1, 6, 5),
     "numbagg": (0, 8),
     "numpy": (1, 26),

@@ -50,6 +50,11 @@ def release_scheduler(previous: object) -> object:
     return previous if _default_clients() else original
 
 
+def has_default() -> bool:
+    """True if the real `distributed` has a default client."""
+    return bool(_default_clients())
+
+
 def _is_original(setting: object) -> bool:
     """True for a value that no client has set."""
     return setting != _SETTING_OF_DASK and not any(setting is own for own in _own_settings)

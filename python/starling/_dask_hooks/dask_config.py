@@ -20,6 +20,7 @@ from starling._dask_hooks import (
     dask_clients,
     entry_points,
     file_locks,
+    joblib_backend,
     memory_stores,
     numbagg_compiler,
     overwrites,
@@ -70,6 +71,7 @@ def install_patches() -> None:
     held_files.install(is_worker=False)
     remote_netcdf.install()
     numbagg_compiler.install()
+    joblib_backend.install()
     import_hooks.after_import("distributed", _forward_second_import)
 
 

@@ -75,6 +75,12 @@ ROWS: Final[dict[str, Patch]] = {
     "cluster_client": _get_client("distributed.deploy.cluster:Cluster"),
     "gateway_client": _get_client("dask_gateway:GatewayCluster"),
     "coiled_client": _get_client("coiled:Cluster"),
+    "joblib_backend": Patch(
+        "joblib.parallel:BACKENDS",
+        'has a backend "dask" that uses the client of Starling',
+        'you must import `starling.joblib`, and choose `backend="starling"`',
+        after="joblib",
+    ),
     "mpi_close_signal": Patch(
         "dask_mpi:send_close_signal",
         "repeats the request to close the cluster",
