@@ -7,6 +7,7 @@ import importlib
 import os
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -72,7 +73,9 @@ def performance_report(
     *,
     client: Client | None = None,
 ) -> Iterator[None]:
-    """Writes an HTML report on the tasks run within the block: a timeline per worker, totals by function, and failures.
+    """Writes an HTML report on the tasks run within the block.
+
+    The report has a timeline per worker, totals by function, a flame graph of the Python tasks, and the failures.
 
     Parameters
     ----------
@@ -95,10 +98,14 @@ def performance_report(
     """
     if storage_options or "://" in os.fspath(filename):
         raise ValueError("a report is written to a local file: give a path, and upload the file afterwards")
-    session = (client or get_client())._session
-    token = session.rpc("begin_report", path=os.path.abspath(filename))
+    from starling._diagnostics import report_profile
+
+    session, path, began = (client or get_client())._session, os.path.abspath(filename), time.time()
+    token = session.rpc("begin_report", path=path)
     try:
         yield
     finally:
         if not session.is_over:
+            ended = time.time()
             session.rpc("end_report", token=token)
+            report_profile.add(session, path, began, ended)

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import sys
 from types import FrameType
+from typing import Final
 
 from starling._core.garbage_collection import paused_gc
+
+HOLDS_GIL: Final = "(holds the GIL)"
+"""In a profile, marks the time in which a task has kept all other threads of its process from running."""
 
 
 def current_frames() -> dict[int, FrameType]:

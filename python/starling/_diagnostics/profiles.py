@@ -89,8 +89,8 @@ def _node(identifier: str, file: str, name: str, line: int, text: str) -> dict[s
 class FlameGraph:
     """A profile as HTML without scripts. It shows itself in a notebook."""
 
-    def __init__(self, tree: dict[str, Any]) -> None:
-        self._tree = tree
+    def __init__(self, tree: dict[str, Any], shows_source: bool = True) -> None:
+        self._tree, self._shows_source = tree, shows_source
 
     def _repr_html_(self) -> str:
         return f'<div style="font: 12px sans-serif">{self._render(self._tree, self._tree["count"])}</div>'
@@ -101,8 +101,9 @@ class FlameGraph:
 
     def _render(self, node: dict[str, Any], parent_count: int) -> str:
         count, frame = node["count"], node["description"]
-        label = f"{frame['name'] or 'all tasks'}: {count / 100:.2f} s"
-        title = html.escape(f"{label}\n{frame['filename']}:{frame['line_number']}\n{frame['line']}")
+        label = f"{frame['name'] or 'all tasks'}: {count / 100:.2f} s, {count / max(1, self._tree['count']):.0%}"
+        location = f"{frame['filename']}:{frame['line_number']}" if frame["line_number"] else ""
+        title = html.escape(f"{label}\n{location}\n{frame['line'] if self._shows_source else ''}".strip())
         children = [it for it in node["children"].values() if it["count"] >= self._tree["count"] * _VISIBLE_FRACTION]
         style = "background: #f6b26b; color: #000; border: 1px solid #fff; overflow: hidden; white-space: nowrap"
         return (

@@ -1,13 +1,12 @@
 """A sampling profiler for the tasks in this process.
 
-A thread samples the stacks of the task threads, only on request from the node. Each sample needs the GIL, so a library
-call that holds the GIL counts as a single sample.
+A thread samples the stacks of the task threads, only on request from the node. `sample_clock.py` explains how calls
+that hold the GIL are counted.
 """
 
 from __future__ import annotations
 
 import contextlib
-import itertools
 import json
 import os
 import socket
@@ -16,16 +15,19 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
-from types import FrameType
 from typing import Any, Final, TypeAlias
 
-from starling._core.thread_frames import current_frames
-from starling._protocol import call_format, main_thread, wire
+from starling._core.thread_frames import HOLDS_GIL
+from starling._protocol import call_format, wire
 from starling._protocol.wire import Connection
 from starling._worker import stack_history, unneeded_tasks
+from starling._worker.sample_clock import TICK_SECONDS, Period, SampleClock, take_due_samples
+from starling._worker.task_stacks import Stack, has_held_gil, stack_of
 
-_SAMPLE_INTERVAL_SECONDS: Final = 0.01
-"""The time between two samples in seconds."""
+_DELAY_SECONDS_MIN: Final = 0.25
+"""A shorter delay of a request does not matter."""
+_WAKE_UP_SECONDS: Final = 0.1
+"""The time in which a waiting request is read, once the GIL is free."""
 _FRAMES_MAX: Final = 64
 """The maximum stack depth. Deeper stacks keep their innermost frames."""
 _STACKS_MAX: Final = 10_000
@@ -54,6 +56,7 @@ def _serve_requests(
     # The socket fails only when the slot has ended.
     with requests, contextlib.suppress(OSError):
         while frames := connection.receive():
+            take_due_samples()
             for frame in frames:
                 query = json.loads(frame.body) if frame.kind == wire.ASK else None
                 if query is not None and query["subject"] == "unneeded":
@@ -69,34 +72,56 @@ def _serve_requests(
 
 def sample(functions: RunningFunctions, seconds: float, only: int | None = None) -> Stacks:
     """Samples the threads in `functions`, or `only` one of them, for some seconds."""
-    stacks: Stacks = Counter()
-    ends = time.monotonic() + seconds
-    while time.monotonic() < ends:
-        _sample_once({thread: it for thread, it in list(functions.items()) if only in (None, thread)}, stacks)
-        time.sleep(_SAMPLE_INTERVAL_SECONDS)
-    return stacks
+    profile = _Profile(functions, only, max(1, round(seconds / TICK_SECONDS)))
+    profile.add_delaying_calls()
+    with contextlib.closing(SampleClock(profile.add_sample)) as clock:
+        while profile.ticks_left > 0:
+            clock.wait()
+    return profile.stacks
 
 
-def _sample_once(functions: RunningFunctions, stacks: Stacks) -> None:
-    # No frame may outlive this function, since it would keep the values of its task in memory.
-    frames = current_frames()
-    for thread, function in functions.items():
-        name = call_format.name_of(function)
-        stack = (name, _frame_names(frames.get(main_thread.executing_thread(thread))))
-        if len(stacks) >= _STACKS_MAX and stack not in stacks:
-            stack = (name, ())
-        stacks[stack] += 1
+class _Profile:
+    """The stacks of one request."""
+
+    def __init__(self, functions: RunningFunctions, only: int | None, ticks: int) -> None:
+        self._functions, self._only = functions, only
+        self.ticks_left = ticks
+        self.stacks: Stacks = Counter()
+
+    def add_delaying_calls(self) -> None:
+        """Begins the profile with the call that has just released the GIL, if there is one.
+
+        The request may have waited for that call since its start. The node would not wait for a whole profile after it.
+        """
+        recent = stack_history.samples_since(time.time() - _WAKE_UP_SECONDS, self._only)
+        late = {sample.thread: sample for sample in recent if sample.late_seconds >= _DELAY_SECONDS_MIN}
+        for sample in late.values():
+            self._add(sample.function, sample.stack, sample.holds_gil, sample.ticks)
+        self.ticks_left -= max((sample.ticks for sample in late.values()), default=0)
+
+    def add_sample(self, period: Period) -> None:
+        if self.ticks_left <= 0:
+            return
+        for thread, function in list(self._functions.items()):
+            if self._only in (None, thread):
+                stack, ticks = stack_of(thread, period), period.of_task(thread).ticks
+                self._add(call_format.name_of(function), stack, has_held_gil(period), ticks)
+        self.ticks_left -= period.ticks
+
+    def _add(self, function: str, stack: Stack, holds_gil: bool, ticks: int) -> None:
+        key = (function, _frame_names(function, stack, holds_gil))
+        if len(self.stacks) >= _STACKS_MAX and key not in self.stacks:
+            key = (function, ())
+        self.stacks[key] += min(ticks, self.ticks_left)
 
 
-def _frame_names(innermost: FrameType | None) -> tuple[str, ...]:
+def _frame_names(function: str, stack: Stack, holds_gil: bool) -> tuple[str, ...]:
     """The functions on a task's stack, each as `function (file:line)`."""
-    names: list[str] = []
-    for frame in itertools.islice(stack_history.task_frames(innermost), _FRAMES_MAX):
-        code = frame.f_code
-        # Python 3.10 has no qualified names here.
-        name = getattr(code, "co_qualname", code.co_name)
-        names.append(f"{name} ({os.path.basename(code.co_filename)}:{frame.f_lineno})")
-    return tuple(reversed(names))
+    names = [f"{frame.qualified_name} ({os.path.basename(frame.file)}:{frame.line})" for frame in stack[-_FRAMES_MAX:]]
+    # The mark is no frame of its own, which would take the function's place among the busiest ones.
+    if holds_gil:
+        names.append(f"{names.pop() if names else function} {HOLDS_GIL}")
+    return tuple(names)
 
 
 def _encode_stacks(stacks: Stacks) -> dict[str, Any]:

@@ -16,6 +16,7 @@ import select
 import socket
 import sys
 import threading
+import time
 import traceback
 import types
 from collections.abc import Callable, Mapping, Sequence
@@ -60,6 +61,7 @@ from starling._worker.call_threads import CallThreads
 from starling._worker.events import notify_sender, send_patch_warnings, to_node
 from starling._worker.failures import raised_frame, reschedule_request, unneeded_frame
 from starling._worker.prefetch import PrefetchBuffer, ReceivedCall
+from starling._worker.sample_clock import task_starts
 from starling._worker.shared_arrays import shared_arrays
 from starling._worker.store_waits import raster_options
 from starling._worker.worker_info import Worker as Worker
@@ -263,6 +265,7 @@ class Slot:
         thread = threading.get_ident()
         self._running[thread] = number
         received_bundles.tasks_started += 1
+        task_starts[thread] = time.monotonic()
         # Until the function is known, the profiler attributes the time to deserialization.
         functions_by_thread[thread] = call_format.load_call
         whole_call = task_keys.whole_call(call, inputs) if inputs else call
@@ -325,6 +328,7 @@ class Slot:
             if patching.unsent_warnings:
                 send_patch_warnings()
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
+            del task_starts[thread]
             if task_folders.is_used:
                 task_folders.leave(thread)
             if unneeded.tasks:

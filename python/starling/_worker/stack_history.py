@@ -2,7 +2,7 @@
 
 A thread samples the stacks while there are tasks, and ends when there are none. It starts with a sample every 10 ms,
 and slows down to one every 100 ms, which then counts ten times. So short jobs have a profile, and long ones pay
-nearly nothing.
+nearly nothing. `sample_clock.py` explains how calls that hold the GIL are counted.
 
 The samples also tell how long a task imports. `crates/pyhost/src/start_up.rs` takes that out of its function's time.
 """
@@ -19,43 +19,54 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Iterator
-from types import FrameType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from starling._core.task_context import functions_by_thread
-from starling._core.thread_frames import current_frames
-from starling._protocol import call_format, main_thread, task_keys
+from starling._core.thread_frames import HOLDS_GIL
+from starling._protocol import call_format, task_keys
 from starling._settings.config import setting_without_import
+from starling._worker.sample_clock import TICK_SECONDS, Period, SampleClock
+from starling._worker.task_stacks import Stack, StackFrame, has_held_gil, stack_of
 
-_TICK_SECONDS: Final = 0.01
-"""The time that one count stands for."""
 _TICKS_MAX: Final = 10
 _SAMPLES_PER_SLOWDOWN: Final = 10
+_TICKS_AFTER_LONG_CALL: Final = 3
+"""The code between two calls that hold the GIL is often brief, so that slow sampling would misjudge its share."""
 _IDLE_SECONDS: Final = 1.0
 _SAMPLES_MAX: Final = 20_000
-"""The length of the history: about half an hour of one busy thread. Older samples are dropped."""
+"""The length of the history: 10 to 30 minutes of one busy thread. Older samples are dropped."""
 _FRAMES_MAX: Final = 100
 """The maximum stack depth. Deeper stacks keep their outermost frames in a profile."""
-_TASK_RUNNER_MODULES: Final = ("starling._worker.slot", "starling._worker.store_waits.lending")
-"""The module that calls the functions of tasks."""
 _IMPORT_SYSTEM: Final = "<frozen importlib._bootstrap>"
 _TOKEN: Final = re.compile("-[0-9a-f]{32}$")
-
-_Stack: TypeAlias = tuple[tuple[str, str, int, int], ...]
-"""For each frame, outermost first: the function, its file, its first line and the current line."""
+_GIL_FRAME: Final = StackFrame(HOLDS_GIL, "", "", 0, 0)
 
 
-class _Sample(NamedTuple):
+class Sample(NamedTuple):
+    """Where a task has spent some time."""
+
     time: float
+    """The Unix time at which it was taken."""
+    late_seconds: float
+    """The task has had this stack for so long before."""
     thread: int
     name: str
     """The task's key, without its hash."""
-    stack: _Stack
+    function: str
+    stack: Stack
     ticks: int
+    holds_gil: bool
+
+    def ticks_within(self, start: float, stop: float) -> int:
+        """The part of its weight that falls between two Unix times."""
+        overlap = min(stop, self.time) - max(start, self.time - self.late_seconds)
+        if overlap < 0:
+            return 0
+        return round(self.ticks * overlap / self.late_seconds) if self.late_seconds > TICK_SECONDS else self.ticks
 
 
-_history: Final[deque[_Sample]] = deque(maxlen=_SAMPLES_MAX)
-_stacks: Final[dict[_Stack, _Stack]] = {}
+_history: Final[deque[Sample]] = deque(maxlen=_SAMPLES_MAX)
+_stacks: Final[dict[Stack, Stack]] = {}
 """Lets equal samples share their stack."""
 
 sampling_lock: Final = threading.Lock()
@@ -80,96 +91,140 @@ def start() -> None:
     """Starts the sampling thread."""
     global is_sampling
     is_sampling = True
-    # Without a thread there is no profile, but the tasks run.
-    with contextlib.suppress(RuntimeError):
-        # With `processes=False`, a thread that starts in a task's context would keep that task's cluster alive.
-        thread = threading.Thread(target=_sample_until_idle, name="starling-stacks", daemon=True)
-        contextvars.Context().run(thread.start)
-
-
-def _sample_until_idle() -> None:
-    global is_sampling
-    samples, busy_at = 0, time.monotonic()
-    importing: dict[int, float] = {}
+    # The clock starts on this thread, since the task may take the GIL before the other one runs.
+    sampler = _Sampler()
+    thread = threading.Thread(target=sampler.run_until_idle, name="starling-stacks", daemon=True)
     try:
-        while functions_by_thread or time.monotonic() - busy_at < _IDLE_SECONDS:
-            ticks = min(1 + samples // _SAMPLES_PER_SLOWDOWN, _TICKS_MAX)
-            time.sleep(ticks * _TICK_SECONDS)
-            samples += 1
-            if functions_by_thread:
-                busy_at = time.monotonic()
-            if functions_by_thread and setting_without_import("distributed.worker.profile.enabled") is not False:
-                with sampling_lock:
-                    importing = _time_imports(importing, ticks)
-                    _record(ticks)
-            else:
-                importing = {}
-    finally:
-        is_sampling = False
+        # With `processes=False`, a thread that starts in a task's context would keep that task's cluster alive.
+        contextvars.Context().run(thread.start)
+    except RuntimeError:
+        # Without a thread there is no profile, but the tasks run.
+        sampler.clock.close()
 
 
-def _time_imports(importing: dict[int, float], ticks: int) -> dict[int, float]:
-    """Takes and returns the time of the last sample, for each thread that was importing then."""
-    now, found = time.monotonic(), {}
-    for thread in list(functions_by_thread):
-        # The frames of all threads include this one. In a variable, they would form a cycle that keeps tasks' data.
-        if _is_importing(current_frames().get(main_thread.executing_thread(thread))):
-            # A late sample counts in full only within an import. The task may have held the GIL before that.
-            seconds = now - importing[thread] if thread in importing else ticks * _TICK_SECONDS
-            import_seconds[thread] = import_seconds.get(thread, 0.0) + seconds
-            found[thread] = now
-    return found
+class _Sampler:
+    def __init__(self) -> None:
+        self._sample_count = 0
+        self._busy_at = time.monotonic()
+        # The time of the last sample, for each thread that was importing then.
+        self._importing: dict[int, float] = {}
+        self.clock = SampleClock(self._sample)
+
+    def run_until_idle(self) -> None:
+        global is_sampling
+        try:
+            while functions_by_thread or time.monotonic() - self._busy_at < _IDLE_SECONDS:
+                self.clock.wait()
+        finally:
+            is_sampling = False
+            self.clock.close()
+
+    def _sample(self, period: Period) -> None:
+        self._adapt_interval(period)
+        was_importing, self._importing = self._importing, {}
+        if not functions_by_thread:
+            return
+        self._busy_at = period.now
+        is_enabled = setting_without_import("distributed.worker.profile.enabled") is not False
+        # A wait for the lock would look like a long call of the task.
+        if not is_enabled or not sampling_lock.acquire(blocking=False):
+            return
+        try:
+            for task in _running_tasks(period):
+                _record(task, period.of_task(task.thread))
+                if _is_importing(task.stack):
+                    self._time_import(task.thread, period, was_importing.get(task.thread))
+        finally:
+            sampling_lock.release()
+
+    def _adapt_interval(self, period: Period) -> None:
+        self._sample_count += 1
+        if period.has_waited_for_gil:
+            self._sample_count = min(self._sample_count, (_TICKS_AFTER_LONG_CALL - 1) * _SAMPLES_PER_SLOWDOWN)
+        self.clock.interval_ticks = min(1 + self._sample_count // _SAMPLES_PER_SLOWDOWN, _TICKS_MAX)
+
+    def _time_import(self, thread: int, period: Period, last_seen: float | None) -> None:
+        # A late sample counts in full only within an import. The task may have held the GIL before that.
+        seconds = period.interval_ticks * TICK_SECONDS if last_seen is None else period.now - last_seen
+        import_seconds[thread] = import_seconds.get(thread, 0.0) + seconds
+        self._importing[thread] = period.now
 
 
-def _is_importing(innermost: FrameType | None) -> bool:
-    codes = (frame.f_code for frame in task_frames(innermost))
-    return any(code.co_filename == _IMPORT_SYSTEM and code.co_name == "_find_and_load" for code in codes)
+def _is_importing(stack: Stack) -> bool:
+    return any(frame.file == _IMPORT_SYSTEM and frame.name == "_find_and_load" for frame in stack)
 
 
-def _record(ticks: int) -> None:
+class _RunningTask(NamedTuple):
+    thread: int
+    function: str
+    key: Any
+    step: Any
+    """The key of its current step."""
+    stack: Stack
+
+    @property
+    def is_listed(self) -> bool:
+        """False for Starling's own tasks, and for the calls of `Client.run`."""
+        return self.key is not None and self.key != task_keys.HIDDEN
+
+
+def _running_tasks(period: Period | None = None) -> Iterator[_RunningTask]:
+    for thread, function in list(functions_by_thread.items()):
+        stack = stack_of(thread, period)
+        key, step = task_keys.running_keys(thread)
+        # The task may have ended meanwhile.
+        if functions_by_thread.get(thread) is function:
+            yield _RunningTask(thread, call_format.name_of(function), key, step, stack)
+
+
+def _record(task: _RunningTask, period: Period) -> None:
+    if not task.is_listed:
+        return
     if len(_stacks) >= _SAMPLES_MAX:
         _stacks.clear()
-    for thread, _, key, stack in _running_tasks():
-        name = _TOKEN.sub("", str(key[0] if type(key) is tuple and key else key))
-        stack = stack[:_FRAMES_MAX]
-        _history.append(_Sample(time.time(), thread, sys.intern(name), _stacks.setdefault(stack, stack), ticks))
+    stack = task.stack[:_FRAMES_MAX]
+    name = _TOKEN.sub("", str(task.key[0] if type(task.key) is tuple and task.key else task.key))
+    sample = Sample(
+        time=time.time(),
+        late_seconds=period.seconds,
+        thread=task.thread,
+        name=sys.intern(name),
+        function=sys.intern(task.function),
+        stack=_stacks.setdefault(stack, stack),
+        ticks=period.ticks,
+        holds_gil=has_held_gil(period),
+    )
+    _history.append(sample)
 
 
-def _running_tasks() -> Iterator[tuple[int, Any, Any, _Stack]]:
-    """The thread of each task, its key, the key of its current step, and its stack."""
-    for thread, function in list(functions_by_thread.items()):
-        key, step = task_keys.running_keys(thread)
-        if key is not None and key != task_keys.HIDDEN:
-            stack = _stack_of(current_frames().get(main_thread.executing_thread(thread)))
-            # The task may have ended meanwhile. A function that is written in C has no frame.
-            if functions_by_thread.get(thread) is function:
-                yield thread, key, step, stack or ((call_format.name_of(function), "<built-in>", 0, 0),)
-
-
-def _stack_of(frame: FrameType | None) -> _Stack:
-    lines = [(it.f_code, it.f_lineno or it.f_code.co_firstlineno) for it in task_frames(frame)]
-    return tuple((code.co_name, code.co_filename, code.co_firstlineno, line) for code, line in reversed(lines))
-
-
-def task_frames(frame: FrameType | None) -> Iterator[FrameType]:
-    """The frames of the task that is running this one, innermost first."""
-    while frame is not None and frame.f_globals.get("__name__") not in _TASK_RUNNER_MODULES:
-        yield frame
-        frame = frame.f_back
+def samples_since(start: float, only: int | None) -> list[Sample]:
+    """The samples that were taken since a Unix time, of all threads or `only` one."""
+    return [sample for sample in _history.copy() if start <= sample.time and only in (None, sample.thread)]
 
 
 def answer(query: dict[str, Any], only: int | None, since: float) -> list[Any]:
     """The rows for a query of `_diagnostics/profiles.py`, about all threads or `only` one, as of `since`."""
     if query["subject"] == "call_stack":
-        tasks = (task for task in _running_tasks() if only in (None, task[0]))
-        return [[repr(key), repr(step), _with_source(stack)] for _, key, step, stack in tasks]
-    start, stop = max(since, query["start"] or 0), query["stop"]
-    counts: Counter[tuple[str, _Stack]] = Counter()
-    for sample in _history.copy():
-        if only in (None, sample.thread) and start <= sample.time and (stop is None or sample.time <= stop):
-            counts[sample.name, sample.stack] += sample.ticks
+        tasks = (task for task in _running_tasks() if task.is_listed and only in (None, task.thread))
+        return [[repr(task.key), repr(task.step), _with_source(_or_function(task))] for task in tasks]
+    start = max(since, query["start"] or 0)
+    stop = float("inf") if query["stop"] is None else query["stop"]
+    counts: Counter[tuple[str, Stack]] = Counter()
+    for sample in samples_since(start, only):
+        if ticks := sample.ticks_within(start, stop):
+            stack = _or_function(sample)
+            counts[sample.name, (*stack, _GIL_FRAME) if sample.holds_gil else stack] += ticks
     return [[name, count, _with_source(stack)] for (name, stack), count in counts.most_common(query["rows_max"])]
 
 
-def _with_source(stack: _Stack) -> list[Any]:
-    return [[*frame, linecache.getline(frame[1], frame[3]).lstrip()[:200]] for frame in stack]
+def _or_function(task: _RunningTask | Sample) -> Stack:
+    """The task's stack, or a frame that stands for its function, if that is written in C."""
+    return task.stack or (StackFrame(task.function, task.function, "<built-in>", 0, 0),)
+
+
+def _with_source(stack: Stack) -> list[Any]:
+    rows = []
+    for frame in stack:
+        source = linecache.getline(frame.file, frame.line).lstrip()[:200]
+        rows.append([frame.name, frame.file, frame.first_line, frame.line, source])
+    return rows

@@ -137,9 +137,9 @@ def test_the_sampler_follows_its_setting_without_importing_dask(is_enabled: bool
 
 def test_a_disabled_sampler_reads_no_frames() -> None:
     def count_reads() -> int:
-        stack_history, reads = sys.modules["starling._worker.stack_history"], []
-        current_frames = stack_history.current_frames
-        stack_history.current_frames = lambda: reads.append(1) or current_frames()
+        task_stacks, reads = sys.modules["starling._worker.task_stacks"], []
+        current_frames = task_stacks.current_frames
+        task_stacks.current_frames = lambda: reads.append(1) or current_frames()
         time.sleep(0.3)
         return len(reads)
 

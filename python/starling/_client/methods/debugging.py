@@ -38,7 +38,8 @@ class DebuggingMethods(ClientBase):
     ) -> Any:
         """Returns a statistical profile of the Python tasks that have run recently.
 
-        Each process keeps about half an hour of samples, which are lost when it ends.
+        Each process keeps the samples of its last 10 to 30 minutes of work, which are lost when it ends. A long call
+        that holds the GIL counts with all its time, in a child of its caller that is named `(holds the GIL)`.
 
         Parameters
         ----------
