@@ -4,7 +4,7 @@ A sample needs the GIL, so a call that holds the GIL delays it. Python hands the
 while the caller is still on the stack. So a late sample counts for all the samples that were missed.
 
 That is right only for the first thread that gets the GIL: the task may go on before the second one does. So each thread
-that wakes takes the samples of all clocks.
+that wakes takes the samples of all clocks. A thread of the user may still come first, and then the sample can be wrong.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,8 @@ from waiting import until
 from starling import Client, performance_report
 from starling._worker import profiler
 
-pytestmark = pytest.mark.slow
+# Threads that other tests have left in a process would compete with the sampler for the GIL.
+pytestmark = [pytest.mark.slow, pytest.mark.own_cluster]
 
 MARK = "(holds the GIL)"
 TOLERANCE = 0.1
@@ -51,8 +53,8 @@ def alternate(long_call: Callable[[Any], Any], argument: Any, seconds: float) ->
     return call_seconds / (time.monotonic() - began)
 
 
-def sort_and_count(length: int = 600_000, seconds: float = 3) -> float:
-    return alternate(sort_numbers, [random.random() for _ in range(length)], seconds)
+def sort_and_count() -> float:
+    return alternate(sort_numbers, [random.random() for _ in range(600_000)], 3)
 
 
 def nodes_of(tree: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -90,11 +92,16 @@ def test_the_clients_profile_has_the_share_of_a_sort_in_pandas(client: Client) -
     assert counts["sort_values"] / counts["alternate"] == pytest.approx(share, abs=TOLERANCE)
 
 
-def test_tasks_in_threads_have_the_same_shares() -> None:
+def test_a_task_in_a_thread_of_the_program_has_all_its_time() -> None:
+    def sort_and_measure() -> float:
+        began = time.monotonic()
+        sort_and_count()
+        return time.monotonic() - began
+
     with Client(processes=False, n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        share = client.submit(sort_and_count).result()
+        seconds = client.submit(sort_and_measure).result()
         counts = counts_of(client.profile())
-    assert counts["sort_numbers"] / counts["alternate"] == pytest.approx(share, abs=TOLERANCE)
+    assert counts["sort_and_measure"] == pytest.approx(100 * seconds, rel=TOLERANCE)
     # The program's own threads may hold the GIL too.
     assert MARK not in counts
 
@@ -174,18 +181,36 @@ def test_a_paused_process_is_not_said_to_hold_the_gil(client: Client, tmp_path: 
     assert MARK not in counts
 
 
-@pytest.mark.parametrize("length", [100_000, 600_000])
-def test_concurrent_profiles_on_request_have_the_share_of_a_sort(length: int) -> None:
+def sort_during_two_profiles(length: int) -> list[tuple[profiler.Stacks, float]]:
+    """Returns each profile of 4 s, with the share that sorting has had in its period."""
     numbers = [random.random() for _ in range(length)]
     functions = {threading.get_ident(): alternate}
-    profiles: list[profiler.Stacks] = []
-    samplers = [threading.Thread(target=lambda: profiles.append(profiler.sample(functions, 4))) for _ in range(2)]
-    for sampler in samplers:
-        sampler.start()
-    share = alternate(sort_numbers, numbers, 4)
-    for sampler in samplers:
-        sampler.join()
-    assert [profile.total() for profile in profiles] == [400, 400]
-    for profile in profiles:
+    sorts: list[tuple[float, float]] = []
+    all_ready = threading.Barrier(3)
+
+    def take_profile() -> tuple[float, profiler.Stacks]:
+        all_ready.wait()
+        return time.monotonic(), profiler.sample(functions, 4)
+
+    def sort_and_record(numbers: list[float]) -> None:
+        began = time.monotonic()
+        sort_numbers(numbers)
+        sorts.append((began, time.monotonic()))
+
+    def share_since(start: float) -> float:
+        return sum(max(0, min(ended, start + 4) - max(began, start)) for began, ended in sorts) / 4
+
+    with ThreadPoolExecutor(2) as pool:
+        futures = [pool.submit(take_profile) for _ in range(2)]
+        all_ready.wait()
+        count_until(time.monotonic() + 0.2)
+        alternate(sort_and_record, numbers, 4)
+        return [(profile, share_since(start)) for start, profile in (future.result() for future in futures)]
+
+
+@pytest.mark.parametrize("length", [100_000, 600_000])
+def test_concurrent_profiles_on_request_have_the_share_of_a_sort(client: Client, length: int) -> None:
+    for profile, share in client.submit(sort_during_two_profiles, length).result():
         sorting = sum(count for (_, names), count in profile.items() if names[-1].startswith("sort_numbers "))
+        assert profile.total() == 400
         assert sorting / 400 == pytest.approx(share, abs=TOLERANCE)
