@@ -207,7 +207,7 @@ class LocalCluster(Cluster):
         if self._program is not None and not self._preload.scripts and not device_options:
             # Without both numbers, the workers divide the cores, or are added later.
             slots = workers * (threads_per_worker or 0) or max(workers, _os.cpu_count())
-            environment |= SharedImports.of_this_program().node_variables(os.environ | environment, slots)
+            environment |= SharedImports.of_this_program(slots).node_variables(os.environ | environment, slots)
         self._first_workers, self._arguments, self._environment = workers, arguments, environment
         self._shares_memory = "--shared" in arguments
         is_loopback = scheduler["host"] in (None, "127.0.0.1", "localhost") and not scheduler["interface"]

@@ -25,6 +25,14 @@ def test_a_program_requires_what_it_has_imported(monkeypatch):
     assert with_arrays.optional == ["flox.xarray", "flox.dask"]
 
 
+def test_a_node_with_many_slots_shares_other_packages_too(monkeypatch):
+    monkeypatch.delenv("STARLING_IMPORTS", raising=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "modules", {"pandas": None, "requests": None, "unknown": None})
+        few, many = SharedImports.of_this_program(7), SharedImports.of_this_program(8)
+    assert (few.required, many.required) == ((), ["starling.worker", "pandas", "requests"])
+
+
 def test_a_proposal_is_taken_once(monkeypatch):
     monkeypatch.setattr(os, "environ", PROPOSED.proposal())
     assert [SharedImports.take_proposal(), SharedImports.take_proposal()] == [PROPOSED, SharedImports()]

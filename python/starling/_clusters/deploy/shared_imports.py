@@ -22,9 +22,11 @@ _FORK_SAFE: Final = ("pandas", "dask.dataframe", "xarray", "scipy.ndimage", "skl
 """Their imports start no thread and open no file of data."""
 _USED_BY_XARRAY: Final = ("zarr", "flox.xarray", "flox.dask")
 """xarray imports these only once it opens a store, or groups."""
+_USED_BY_WAITING_CALLS: Final = ("numpy", "pyarrow", "dask.bag", "requests", "httpx", "boto3", "sqlalchemy")
+"""These are safe to fork too. Tasks that wait for a server are the usual reason for a worker with many slots."""
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
 _MANY_SLOTS: Final = 8
-"""With so many, repeating an optional import in each process costs more than the wait for it."""
+"""With so many, repeating an import in each process costs more than the wait for it, even if no task needs it."""
 
 
 class SharedImports(NamedTuple):
@@ -36,10 +38,20 @@ class SharedImports(NamedTuple):
     """Those that its tasks may need as well."""
 
     @classmethod
-    def of_this_program(cls) -> SharedImports:
-        """What this program's arrays need, unless its environment has a list."""
+    def of_this_program(cls, slots: int = 1) -> SharedImports:
+        """What this program's tasks need, unless its environment has a list. A node with few `slots` shares only the
+        packages of arrays."""
         if IMPORTS_VARIABLE in os.environ:
             return cls(module_names(os.environ[IMPORTS_VARIABLE]))
+        of_arrays = cls._of_arrays()
+        if slots < _MANY_SLOTS:
+            return of_arrays
+        imported = [name for name in (*_FORK_SAFE, *_USED_BY_WAITING_CALLS) if name in sys.modules]
+        # Even without any of these, a fork saves the start of Python and of this package.
+        return cls(list(dict.fromkeys(["starling.worker", *of_arrays.required, *imported])), of_arrays.optional)
+
+    @classmethod
+    def _of_arrays(cls) -> SharedImports:
         if not {"xarray", "dask.array"} & sys.modules.keys():
             return cls()
         expected = _USED_BY_XARRAY if "xarray" in sys.modules else ()

@@ -120,7 +120,8 @@ class WorkerNode(Node):
         self._environment |= {} if self._program is None else self._program.environment()
         if self._program is not None and not self._preload.scripts and not device_options:
             inherited = os.environ | self._environment | self.env
-            self._environment |= SharedImports.of_this_program().node_variables(inherited, self.nthreads)
+            imports = SharedImports.of_this_program(self.nthreads)
+            self._environment |= imports.node_variables(inherited, self.nthreads)
         self._threads: ThreadHost | None = None
 
     # Starting.
