@@ -12,6 +12,7 @@ import { PYTHON, startCluster } from "./cluster.js";
 
 const PROGRAM = fileURLToPath(new URL("sorting.py", import.meta.url));
 const TOLERANCE = 0.1;
+const ATTEMPTS_MAX = 4;
 
 /** Opens the Profile page of a new cluster, once this task of the program is running there. */
 async function openProfileOf(context, task) {
@@ -33,9 +34,16 @@ async function openProfileOf(context, task) {
 /** Takes a profile, and returns the name and the samples of each of the busiest functions. */
 async function takeProfile(page, seconds) {
   await page.locator("select#seconds").selectOption(String(seconds));
-  await page.getByRole("button", { name: "Start" }).click();
+  const start = page.getByRole("button", { name: "Start" });
   const rows = page.locator(".card", { hasText: "Busiest functions" }).locator("tbody tr");
-  await rows.first().waitFor();
+  // On a starved machine, a node may miss the dashboard's timeout, as when it first loads its symbols.
+  for (let attempt = 1; (await rows.count()) === 0; attempt++) {
+    assert.ok(attempt <= ATTEMPTS_MAX, await page.locator("main").innerText());
+    const [response] = await Promise.all([page.waitForResponse(/api\/v1\/profile/), start.click()]);
+    await response.finished();
+    await start.waitFor();
+    if ((await rows.count()) === 0) console.log(await page.locator("main .notice").allInnerTexts());
+  }
   const cells = await Promise.all((await rows.all()).map((row) => row.locator("td").allTextContents()));
   return cells.map(([name, , samples]) => ({ name, samples: Number(samples.replace(/\D/g, "")) }));
 }

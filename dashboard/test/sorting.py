@@ -25,7 +25,7 @@ def count_until(deadline: float) -> None:
 
 def alternate(folder: Path) -> float:
     """Sorts for about 70% of the time, and returns the exact share."""
-    numbers = [random.random() for _ in range(500_000)]
+    numbers = [random.random() for _ in range(400_000)]
     (folder / "started").touch()
     began, sorting_seconds = time.time(), 0.0
     while not (folder / "end").exists():

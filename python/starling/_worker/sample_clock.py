@@ -13,7 +13,10 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from starling._worker.task_stacks import Stack
 
 TICK_SECONDS: Final = 0.01
 """The time that one count of a profile stands for."""
@@ -34,6 +37,8 @@ class Period(NamedTuple):
     interval_ticks: int
     has_waited_for_gil: bool
     """False also if the sample is late because the process was paused, or got no core."""
+    stacks: dict[int, Stack]
+    """The stacks that have been read, by thread id. The clocks share them, since the tasks may go on at any moment."""
 
     @property
     def seconds(self) -> float:
@@ -74,14 +79,12 @@ class SampleClock:
         with _lock:
             _clocks.discard(self)
 
-    def _sample_if_due(self) -> None:
-        now = time.monotonic()
+    def _sample_if_due(self, now: float, cpu_seconds: float, stacks: dict[int, Stack]) -> None:
         if now < self._due:
             return
-        cpu_seconds = time.process_time()
         cpu_seconds_while_due = cpu_seconds - self._cpu_seconds - self.interval_ticks * TICK_SECONDS
         has_waited_for_gil = min(now - self._due, cpu_seconds_while_due) >= _LONG_CALL_SECONDS
-        period = Period(self._due, now, self.interval_ticks, has_waited_for_gil)
+        period = Period(self._due, now, self.interval_ticks, has_waited_for_gil, stacks)
         self._due += period.ticks * TICK_SECONDS
         self._cpu_seconds = cpu_seconds
         self._take_sample(period)
@@ -94,8 +97,10 @@ _lock = threading.Lock()
 def take_due_samples() -> None:
     """Takes the samples that are due. A profiling thread calls this first whenever it wakes."""
     with _lock:
+        now, cpu_seconds = time.monotonic(), time.process_time()
+        stacks: dict[int, Stack] = {}
         for clock in list(_clocks):
-            clock._sample_if_due()
+            clock._sample_if_due(now, cpu_seconds, stacks)
 
 
 def _reset_in_child() -> None:

@@ -34,10 +34,18 @@ Stack: TypeAlias = tuple[StackFrame, ...]
 
 def stack_of(thread: int, period: Period | None = None) -> Stack:
     """The present stack of the task on a thread, or the one in which it has spent the `period` of a sample."""
+    if period is None:
+        return _read_stack(thread, is_late=False)
+    if thread not in period.stacks:
+        period.stacks[thread] = _read_stack(thread, is_late=period.seconds > TICK_SECONDS)
+    return period.stacks[thread]
+
+
+def _read_stack(thread: int, is_late: bool) -> Stack:
     # The frames of all threads include this one. In a variable, they would form a cycle that keeps tasks' data.
     innermost = current_frames().get(main_thread.executing_thread(thread))
     # After a long operator, such as `**`, Python may keep the GIL until the next function begins, which is innocent.
-    if innermost is not None and period is not None and period.seconds > TICK_SECONDS and _has_just_begun(innermost):
+    if is_late and innermost is not None and _has_just_begun(innermost):
         innermost = innermost.f_back
     return tuple(reversed([_describe(frame) for frame in _task_frames(innermost)]))
 

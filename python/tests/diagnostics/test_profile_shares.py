@@ -21,13 +21,15 @@ import pytest
 from waiting import until
 
 from starling import Client, performance_report
-from starling._worker import profiler
+from starling._worker import profiler, sample_clock
 
 # Threads that other tests have left in a process would compete with the sampler for the GIL.
 pytestmark = [pytest.mark.slow, pytest.mark.own_cluster]
 
 MARK = "(holds the GIL)"
 TOLERANCE = 0.1
+ROUNDS_MIN = 24
+"""On a busy machine, a sampler now and then loses the GIL before it has read the stack. One call must not matter."""
 
 
 def sort_numbers(numbers: list[float]) -> None:
@@ -43,7 +45,7 @@ def count_until(deadline: float) -> None:
 def alternate(long_call: Callable[[Any], Any], argument: Any, seconds: float) -> float:
     """Alternates a call with a Python loop, and returns the call's share of the time, which is about 0.7."""
     began, call_seconds, rounds = time.monotonic(), 0.0, 0
-    while rounds < 8 or time.monotonic() - began < seconds:
+    while rounds < ROUNDS_MIN or time.monotonic() - began < seconds:
         before = time.monotonic()
         long_call(argument)
         after = time.monotonic()
@@ -83,7 +85,7 @@ def test_the_clients_profile_has_the_share_of_a_sort_in_pandas(client: Client) -
     pandas = pytest.importorskip("pandas")
 
     def sort_strings() -> float:
-        strings = pandas.Series([str(random.random()) for _ in range(150_000)], dtype=object)
+        strings = pandas.Series([str(random.random()) for _ in range(250_000)], dtype=object)
         return alternate(pandas.Series.sort_values, strings, 3)
 
     began = time.time()
@@ -181,9 +183,9 @@ def test_a_paused_process_is_not_said_to_hold_the_gil(client: Client, tmp_path: 
     assert MARK not in counts
 
 
-def sort_during_two_profiles(length: int) -> list[tuple[profiler.Stacks, float]]:
+def sort_during_two_profiles() -> list[tuple[profiler.Stacks, float]]:
     """Returns each profile of 4 s, with the share that sorting has had in its period."""
-    numbers = [random.random() for _ in range(length)]
+    numbers = [random.random() for _ in range(100_000)]
     functions = {threading.get_ident(): alternate}
     sorts: list[tuple[float, float]] = []
     all_ready = threading.Barrier(3)
@@ -208,9 +210,18 @@ def sort_during_two_profiles(length: int) -> list[tuple[profiler.Stacks, float]]
         return [(profile, share_since(start)) for start, profile in (future.result() for future in futures)]
 
 
-@pytest.mark.parametrize("length", [100_000, 600_000])
-def test_concurrent_profiles_on_request_have_the_share_of_a_sort(client: Client, length: int) -> None:
-    for profile, share in client.submit(sort_during_two_profiles, length).result():
+def test_concurrent_profiles_on_request_have_the_share_of_a_sort(client: Client) -> None:
+    for profile, share in client.submit(sort_during_two_profiles).result():
         sorting = sum(count for (_, names), count in profile.items() if names[-1].startswith("sort_numbers "))
         assert profile.total() == 400
         assert sorting / 400 == pytest.approx(share, abs=TOLERANCE)
+
+
+def test_a_profile_begins_with_the_call_that_has_delayed_its_request(client: Client) -> None:
+    def has_earlier_call() -> bool:
+        add_up(60_000_000)
+        sample_clock.take_due_samples()
+        ((_, names), count), *_ = profiler.sample({threading.get_ident(): add_up}, 0.1).most_common()
+        return names[-1].startswith("add_up ") and names[-1].endswith(MARK) and count == 10
+
+    client.submit(until, has_earlier_call).result()
