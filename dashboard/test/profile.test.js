@@ -76,3 +76,9 @@ test("a sort that holds the GIL has its share of the profile, on the dashboard a
   assert.ok(await profile.isHidden());
   assert.deepEqual(report.errors, []);
 });
+
+test("a process that never releases the GIL appears under its task's function", async (context) => {
+  const { page } = await openProfileOf(context, "hold_gil");
+  const functions = await takeProfile(page, 2);
+  assert.deepEqual(functions, [{ name: "hold_gil (holds the GIL)", samples: 200 }]);
+});

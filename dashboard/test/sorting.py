@@ -4,7 +4,9 @@ The task writes the file `started` into the folder, and runs until the file `end
 `report.html`, and prints the task's result as JSON.
 """
 
+import ctypes
 import json
+import os
 import random
 import sys
 import time
@@ -35,6 +37,13 @@ def alternate(folder: Path) -> float:
         count_until(after + (after - before) * 3 / 7)
         sorting_seconds += after - before
     return sorting_seconds / (time.time() - began)
+
+
+def hold_gil(folder: Path) -> None:
+    """Holds the GIL until the test stops the cluster: `PyDLL` keeps it, and the pipe never gets a writer."""
+    os.mkfifo(folder / "pipe")
+    (folder / "started").touch()
+    ctypes.PyDLL(None).open(bytes(folder / "pipe"), os.O_RDONLY)
 
 
 if __name__ == "__main__":

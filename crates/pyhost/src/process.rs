@@ -7,10 +7,12 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Signal, kill_process_group};
 use starling_core::allocation::Allocation;
+use starling_core::ids::TaskId;
 use starling_runtime::processes::{ForkBytes, ForkMeter};
 
 use crate::bundles::SentBundles;
@@ -40,6 +42,8 @@ pub(crate) struct Process {
     pub(crate) allocation: Allocation,
     /// The number of the last task.
     last_task: AtomicU64,
+    /// The task that has started last, and when. `None` after a call outside of a task.
+    pub(crate) latest_start: Mutex<Option<(TaskId, Instant)>>,
     pub(crate) task_jobs: Arc<TaskJobs>,
     pub(crate) fork: ForkState,
     /// The number of running tasks, excluding suspended ones.
@@ -119,6 +123,7 @@ impl Process {
             worker,
             allocation: Allocation::default(),
             last_task: AtomicU64::new(0),
+            latest_start: Mutex::new(None),
             task_jobs: Arc::default(),
             fork: ForkState::default(),
             running: AtomicUsize::new(0),

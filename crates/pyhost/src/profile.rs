@@ -2,6 +2,8 @@
 //!
 //! Requests use a dedicated socket, which the process receives after the handshake. The task socket is unsuitable: the
 //! process reads it only between tasks, and the node only during a task.
+//!
+//! A process needs the GIL to answer. If it does not answer in time, its running task is reported as holding the GIL.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_core::ids::NodeId;
+use serde_json::{Value, json};
+use starling_core::ids::{NodeId, TaskId};
 use starling_runtime::profile::{ForeignTasks, ProfileStack, ProfileTable};
 use starling_runtime::task::inventory;
 
@@ -25,6 +28,8 @@ use crate::task::PYTHON;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between deadline checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that one sample stands for, in milliseconds.
+const SAMPLE_MS: u128 = 10;
 
 inventory::submit! { ForeignTasks { task: &PYTHON, sample } }
 
@@ -35,19 +40,45 @@ fn sample(node: NodeId, duration: Duration) -> Vec<ProfileStack> {
     let request_profile =
         |process: &Arc<Process>| process.profiles().is_some_and(|mut socket| socket.request_profile(duration).is_ok());
     let sampling: Vec<&Arc<Process>> = processes.iter().filter(|process| request_profile(process)).collect();
-    let deadline = Instant::now() + duration + RESPONSE_TIMEOUT;
-    let responses = sampling.into_iter().filter_map(|process| process.profiles()?.read_response(deadline));
-    responses.flat_map(ProfileTable::into_stacks).collect()
+    let ends_at = Instant::now() + duration;
+    let mut stacks = Vec::new();
+    for process in sampling {
+        if let Some(table) = process.profiles().and_then(|mut socket| socket.read_response(ends_at + RESPONSE_TIMEOUT))
+        {
+            stacks.extend(table.into_stacks());
+        } else if let Some((task, started_at)) = task_holding_gil(process) {
+            let samples = ends_at.saturating_duration_since(started_at).min(duration).as_millis() / SAMPLE_MS;
+            stacks.extend((samples > 0).then(|| ProfileStack::of_unsampled(task, samples as u64)));
+        }
+    }
+    stacks
 }
 
-/// The answers of a node's processes to a JSON query, which Python's `_worker/stack_history.py` defines.
-pub(crate) fn inspect(host: &PythonHost, node: NodeId, query: &str) -> serde_json::Value {
+/// The running task of a process that has not answered, and its start. `None` if the process is paused.
+fn task_holding_gil(process: &Process) -> Option<(TaskId, Instant)> {
+    let is_paused = process.worker.memory.as_ref().is_some_and(|memory| memory.is_paused());
+    let latest_start = *process.latest_start.lock();
+    latest_start.filter(|_| process.is_busy() && process.is_alive() && !is_paused)
+}
+
+/// The answers of a node's processes to a JSON query, which Python's `_worker/stack_history.py` defines. If the query has
+/// `lists_unsampled`, a process that holds the GIL is represented by its `task`, and the `seconds` since that started.
+pub(crate) fn inspect(host: &PythonHost, node: NodeId, query: &str) -> Value {
+    let lists_unsampled =
+        serde_json::from_str::<Value>(query).is_ok_and(|query| query.get("lists_unsampled").is_some());
     let processes = host.processes_on(node);
-    let mut sockets: Vec<_> = processes.iter().filter_map(|process| process.profiles()).collect();
-    sockets.retain_mut(|socket| socket.request(Kind::Ask, query.as_bytes()).is_ok());
+    let mut sockets: Vec<_> = processes.iter().filter_map(|process| Some((process, process.profiles()?))).collect();
+    sockets.retain_mut(|(_, socket)| socket.request(Kind::Ask, query.as_bytes()).is_ok());
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
-    let bodies = sockets.iter_mut().filter_map(|socket| socket.read_body(deadline));
-    bodies.filter_map(|body| serde_json::from_slice::<serde_json::Value>(&body).ok()).collect()
+    let mut answers = Vec::new();
+    for (process, mut socket) in sockets {
+        if let Some(body) = socket.read_body(deadline) {
+            answers.extend(serde_json::from_slice::<Value>(&body).ok());
+        } else if lists_unsampled && let Some((task, started_at)) = task_holding_gil(process) {
+            answers.push(json!({"task": task.to_string(), "seconds": started_at.elapsed().as_secs_f64()}));
+        }
+    }
+    Value::Array(answers)
 }
 
 /// The node's end of a process's profiling socket.

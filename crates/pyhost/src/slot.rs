@@ -447,6 +447,7 @@ impl Slot {
 
     fn begin_task(&mut self, task: u64) -> Result<(), HostError> {
         (self.task, self.is_copy) = (task, false);
+        *self.process.latest_start.lock() = current_task().map(|current| (current.task, Instant::now()));
         if let Incoming::Routed { frames, router } = &mut self.incoming {
             // Subtasks take precedence over other tasks of their parent's priority.
             router.session.use_cluster(cluster(self.out_of_band.as_ref())?);

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import ast
 import html
+import time
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from starling._core.session import Session
+from starling._core.thread_frames import HOLDS_GIL
 
 _ROWS_MAX: Final = 1000
 """The number of distinct stacks that a process reports. The rarest are left out."""
@@ -19,7 +21,25 @@ def _rows(session: Session, workers: list[dict[str, Any]], **query: Any) -> Iter
     """The address of each worker, and the answers of its processes."""
     answers = session.rpc("inspect", workers=[worker["id"] for worker in workers], query=query)
     for worker, processes in zip(workers, answers, strict=True):
-        yield worker["address"], [row for rows in processes for row in rows]
+        rows = []
+        for answer in processes:
+            rows += _unsampled_rows(session, answer, query) if isinstance(answer, dict) else answer
+        yield worker["address"], rows
+
+
+def _unsampled_rows(session: Session, running: dict[str, Any], query: dict[str, Any]) -> list[Any]:
+    """The profile of a process that holds the GIL, from what its node knows: the id and the age of its task."""
+    now = time.time()
+    start = max(now - running["seconds"], query["start"] or 0)
+    stop = now if query["stop"] is None else min(now, query["stop"])
+    if (count := round(100 * (stop - start))) <= 0:
+        return []
+    function = f"task {running['task']}"
+    for tasks in session.rpc("processing", tasks=[]).values():
+        for label, _, task in (text.rpartition("-") for text in tasks):
+            if task == running["task"]:
+                function = label
+    return [[function, count, [[function, "", 0, 0, ""], [HOLDS_GIL, "", 0, 0, ""]]]]
 
 
 def call_stacks(session: Session, workers: list[dict[str, Any]], keys: set[Any] | None) -> dict[str, dict[Any, Any]]:
@@ -44,7 +64,7 @@ def profiles(
     session: Session, workers: list[dict[str, Any]], key: str | None, start: float | None, stop: float | None
 ) -> dict[str, list[Any]]:
     """The counted stacks of each worker, of all tasks or of those whose keys have this prefix."""
-    rows = _rows(session, workers, subject="profile", start=start, stop=stop, rows_max=_ROWS_MAX)
+    rows = _rows(session, workers, subject="profile", start=start, stop=stop, rows_max=_ROWS_MAX, lists_unsampled=True)
     return {address: [row for row in found if key is None or _has_prefix(row[0], key)] for address, found in rows}
 
 

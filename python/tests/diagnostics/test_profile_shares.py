@@ -5,6 +5,7 @@ Each task measures its own times, which the profile must match however busy the 
 
 from __future__ import annotations
 
+import ctypes
 import os
 import random
 import re
@@ -140,6 +141,25 @@ def test_a_built_in_function_is_named_and_marked(client: Client) -> None:
     busiest = max(functions, key=lambda node: node["count"])
     assert busiest["description"]["name"] == "sum"
     assert counts_of(busiest)[MARK] > busiest["count"] / 2
+
+
+def test_a_process_that_cannot_be_sampled_appears_under_its_function(client: Client, tmp_path: Path) -> None:
+    def hold_gil() -> None:
+        (tmp_path / "started").touch()
+        # `PyDLL` keeps the GIL, and the call returns once the pipe has a writer.
+        os.close(ctypes.PyDLL(None).open(bytes(tmp_path / "pipe"), os.O_RDONLY))
+
+    os.mkfifo(tmp_path / "pipe")
+    future = client.submit(hold_gil)
+    until((tmp_path / "started").exists)
+    try:
+        until(lambda: counts_of(client.profile("hold_gil"))[MARK] >= 300)
+        counts = counts_of(client.profile("hold_gil"))
+    finally:
+        (tmp_path / "pipe").write_bytes(b"")
+    future.result()
+    # The node has waited 3 s for the process.
+    assert counts["hold_gil"] == counts[MARK] >= 300
 
 
 def test_the_function_after_a_long_operator_is_not_blamed(client: Client) -> None:

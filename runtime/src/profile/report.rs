@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
+use starling_core::ids::TaskId;
 
 use super::{FRAMES_MAX, STACKS_MAX};
 
@@ -16,6 +17,8 @@ const RECEIVED_NAME_BYTES_MAX: usize = 512;
 const OTHER_FUNCTIONS: &str = "(other functions)";
 /// The placeholder function of the merged stacks beyond the limit.
 const OTHER_STACKS: &str = "(other stacks)";
+/// Precedes a task's id in place of its function, which a worker does not know.
+const UNNAMED_TASK_PREFIX: &str = "task ";
 
 /// The functions in which running tasks have spent their time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,27 @@ pub struct ProfileStack {
     pub frames: Vec<String>,
     /// The number of samples with this stack.
     pub samples: u64,
+}
+
+impl ProfileStack {
+    /// The stack of a Python task whose process cannot be sampled. The client [names](Self::with_label) it.
+    #[doc(hidden)]
+    pub fn of_unsampled(task: TaskId, samples: u64) -> ProfileStack {
+        ProfileStack { samples, ..ProfileStack::default() }.with_label(&format!("{UNNAMED_TASK_PREFIX}{task}"))
+    }
+
+    /// The text of the task's id, for a stack from [`ProfileStack::of_unsampled`].
+    #[doc(hidden)]
+    pub fn unsampled_task(&self) -> Option<&str> {
+        self.function.strip_prefix(UNNAMED_TASK_PREFIX)
+    }
+
+    /// The stack of an unsampled task under the name of its function.
+    #[doc(hidden)]
+    pub fn with_label(&self, label: &str) -> ProfileStack {
+        let frames = vec![format!("{label} (holds the GIL)")];
+        ProfileStack { function: label.to_owned(), frames, samples: self.samples }
+    }
 }
 
 impl Profile {

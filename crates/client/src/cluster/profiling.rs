@@ -1,5 +1,6 @@
 //! Sampling profiles of running tasks. The client queries workers directly, and they need no free thread to answer.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -7,11 +8,13 @@ use starling_core::ids::NodeId;
 use starling_runtime::profile::{DURATION_MAX, Profile, ProfileTable};
 use starling_runtime::task::ClientError;
 
-use super::Cluster;
+use super::{Cluster, Scope};
 use starling_link::{Hello, question};
 
 /// The time that a worker is allowed for symbolizing stacks after the last sample.
 const SYMBOLIZE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time that the scheduler is allowed for naming the functions of tasks that could not be sampled.
+const LABELS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reasons why there is no profile. No task is affected.
 #[derive(Debug, thiserror::Error)]
@@ -71,8 +74,25 @@ impl Cluster {
         }
         match last_error {
             Some(error) if reply_count == 0 => Err(ProfileError::NoAnswer(error.to_string())),
-            _ => Ok(profile),
+            _ => Ok(self.name_unsampled_tasks(profile).await),
         }
+    }
+
+    /// Replaces the ids of the tasks that could not be sampled by their functions, which only the scheduler knows.
+    async fn name_unsampled_tasks(&self, mut profile: Profile) -> Profile {
+        if profile.stacks.iter().all(|stack| stack.unsampled_task().is_none()) {
+            return profile;
+        }
+        let processing = tokio::time::timeout(LABELS_TIMEOUT, self.processing(Scope::All)).await;
+        let Ok(Ok(by_node)) = processing else { return profile };
+        let labels: BTreeMap<String, String> =
+            by_node.into_values().flatten().map(|(task, label)| (task.to_string(), label)).collect();
+        for stack in &mut profile.stacks {
+            if let Some(label) = stack.unsampled_task().and_then(|task| labels.get(task)) {
+                *stack = stack.with_label(label);
+            }
+        }
+        Profile::of(profile.stacks)
     }
 
     /// The node of the worker with this name, or with an id that begins with it.
