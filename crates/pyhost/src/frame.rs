@@ -43,6 +43,8 @@ pub(crate) const OUTDATED_FORK: u16 = 128;
 pub(crate) const NOT_REPEATED: u16 = 256;
 /// On the `Return` of a call of `client.run`: it has set nothing up, so no task depends on its repetitions.
 pub(crate) const NO_DEPENDENTS: u16 = 512;
+/// On the `Return` or `Raised` of an `Invoke`: the call has run on the actor's thread, after the earlier ones there.
+pub(crate) const SEQUENTIAL: u16 = 1024;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,6 +22,13 @@ pub(crate) enum Outcome {
     },
 }
 
+/// The end of a call of an actor.
+pub(crate) struct Invoked {
+    pub(crate) outcome: Result<Outcome, HostError>,
+    /// True if the call has waited for the earlier calls of which this is true.
+    pub(crate) is_sequential: bool,
+}
+
 impl Outcome {
     /// Decodes a `Return` frame from the process that holds these loans.
     pub(crate) fn returned(frame: Frame, loans: &Loans) -> Result<Outcome, HostError> {

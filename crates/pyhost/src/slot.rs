@@ -34,11 +34,13 @@ use crate::cancellation::GracePeriod;
 use crate::error::HostError;
 use crate::finishing::FinishingCall;
 use crate::fork_server::{ForkServer, SlotProcess};
-use crate::frame::{FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, OUTDATED_FORK, PROTOCOL, take_u32};
+use crate::frame::{
+    FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, OUTDATED_FORK, PROTOCOL, SEQUENTIAL, take_u32,
+};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
 use crate::origin;
-use crate::outcome::Outcome;
+use crate::outcome::{Invoked, Outcome};
 use crate::pool::PythonHost;
 use crate::prefetch::PrefetchFiles;
 use crate::prefetch_queue::PrefetchQueue;
@@ -360,10 +362,7 @@ impl Slot {
 
     /// Sends a call to this process's actor, concurrently with earlier calls. The outcome is `None` if the process
     /// exits.
-    pub(crate) fn invoke(
-        &self,
-        call: &PyValue,
-    ) -> Result<impl Future<Output = Option<Result<Outcome, HostError>>> + use<>, HostError> {
+    pub(crate) fn invoke(&self, call: &PyValue) -> Result<impl Future<Output = Option<Invoked>> + use<>, HostError> {
         let Incoming::Routed { router, .. } = &self.incoming else {
             return Err(HostError::Protocol("an actor that is not a client".to_owned()));
         };
@@ -374,11 +373,10 @@ impl Slot {
         Ok(async move {
             let frame = frames.recv().await?;
             router.unsubscribe(number);
-            Some(if frame.kind == Kind::Return {
-                Outcome::returned(frame, &loans)
-            } else {
-                Outcome::raised(frame.body)
-            })
+            let is_sequential = frame.flags & SEQUENTIAL != 0;
+            let outcome =
+                if frame.kind == Kind::Return { Outcome::returned(frame, &loans) } else { Outcome::raised(frame.body) };
+            Some(Invoked { outcome, is_sequential })
         })
     }
 

@@ -57,6 +57,8 @@ pub use error::{Refused, RegisterError, RemoteError};
 pub use group::{Broadcast, Group};
 #[doc(hidden)]
 pub use hosting::draining::DrainDeadlines;
+#[doc(hidden)]
+pub use hosting::proxy_metrics::ProxyMetrics;
 pub use hosting::snapshots::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
 pub use hosting::totals::ActorSeries;
 pub use mailbox::delivery::{Accepts, Delivered};

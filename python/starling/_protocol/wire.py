@@ -94,6 +94,8 @@ NOT_REPEATED: Final = 256
 """The RETURN flag of a call of `Client.run` that other processes must not repeat."""
 NO_DEPENDENTS: Final = 512
 """The RETURN flag of a call of `Client.run` that has set nothing up, so that tasks run even if a repetition fails."""
+SEQUENTIAL: Final = 1024
+"""The RETURN and RAISED flag of an actor's call that has run on the actor's thread, after the earlier ones there."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size

@@ -74,9 +74,12 @@ class ActorHost:
 
     def take(self, frame: ReceivedFrame) -> None:
         """Dispatches an INVOKE frame, on the reader thread. Its first piece has a name and the incarnation that the
-        caller expects. For a method call, the arguments follow."""
+        caller expects. For a method call, the arguments follow. With an empty piece, the node asks for the class."""
         with self._reporting_errors(frame.number):
             head, *arguments = Value(frame.body, frame.descriptor).pieces()
+            if not head and not arguments:
+                self._connection.write(*wire.value_frame(wire.RETURN, frame.number, [self.info.type_name.encode()]))
+                return
             name, _, expected = bytes(head).decode().partition("\0")
             # A client of release 0.5 names no incarnation.
             if expected and expected != self.info.incarnation:
@@ -87,8 +90,8 @@ class ActorHost:
                 self._calls.put(functools.partial(self._run, frame.number, name, arguments))
 
     def _run(self, number: int, name: str, arguments: list[Buffer]) -> None:
-        with self._reporting_errors(number):
-            self._send_result(number, self._call(name, arguments))
+        with self._reporting_errors(number, wire.SEQUENTIAL):
+            self._send_result(number, self._call(name, arguments), wire.SEQUENTIAL)
 
     async def _run_on_loop(self, number: int, name: str, arguments: list[Buffer]) -> None:
         with self._reporting_errors(number):
@@ -107,15 +110,15 @@ class ActorHost:
         args, kwargs = serialization.loads(arguments)
         return getattr(self._object, name)(*args, **kwargs)
 
-    def _send_result(self, number: int, result: Any) -> None:
+    def _send_result(self, number: int, result: Any, flags: int = 0) -> None:
         pieces = serialization.dumps((self.info.incarnation, self.info.address, result))
-        self._connection.write(*wire.value_frame(wire.RETURN, number, pieces))
+        self._connection.write(*wire.value_frame(wire.RETURN, number, pieces, flags))
 
     @contextlib.contextmanager
-    def _reporting_errors(self, number: int) -> Iterator[None]:
+    def _reporting_errors(self, number: int, flags: int = 0) -> Iterator[None]:
         try:
             yield
         except BaseException as error:
             # The cluster may have been closed during the call.
             with contextlib.suppress(OSError, errors.ClusterLost):
-                self._connection.send(raised_frame(number, error))
+                self._connection.send(wire.with_flag(raised_frame(number, error), flags))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -10,18 +11,19 @@ use starling_client::CurrentNode;
 use starling_core::failure::FailureCause;
 use starling_core::ids::JobId;
 use starling_core::wire::PinKind;
-use starling_remote::RegisterError;
+use starling_remote::{ProxyMetrics, RegisterError};
 use starling_runtime::executor::{is_cancelled, preparing};
 use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef, inventory};
 use starling_runtime::value::Value;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::call_timer::CallTimer;
 use super::mailbox::{Invocation, PythonActor, Reply};
 use super::{POLL_INTERVAL, PinnedOutput};
 use crate::error::HostError;
 use crate::origin;
-use crate::outcome::Outcome;
+use crate::outcome::{Invoked, Outcome};
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::slot::Slot;
 use crate::value::PyValue;
@@ -83,6 +85,7 @@ struct HostedActor {
     /// The calls in flight. If the process exits first, each yields its reply sender. The sender is dropped only after
     /// the name is released, so that the caller's next call waits for the restart.
     running: FuturesUnordered<BoxFuture<'static, Option<Reply>>>,
+    timer: Arc<CallTimer>,
 }
 
 impl HostedActor {
@@ -96,7 +99,11 @@ impl HostedActor {
     ) -> Result<Value, HostError> {
         let (mut pinned, output) = PinnedOutput::new(&node, PinKind::Handle, handle)?;
         let calls = preparing(|| register(&node, &name))?;
-        let mut actor = HostedActor { node, name, origin, slot, calls, running: FuturesUnordered::new() };
+        let metrics = Arc::new(ProxyMetrics::default());
+        node.actors().report_as_proxy(&name, Arc::clone(&metrics));
+        let timer = Arc::new(CallTimer::new(Arc::clone(&metrics)));
+        let mut actor = HostedActor { node, name, origin, slot, calls, running: FuturesUnordered::new(), timer };
+        actor.request_class_name(metrics);
         let runtime = Handle::current();
         std::thread::Builder::new().name("python-actor".to_owned()).spawn(move || {
             let _entered = runtime.enter();
@@ -111,6 +118,20 @@ impl HostedActor {
             }
         })?;
         Ok(output)
+    }
+
+    /// Asks the process for the name of the actor's class, by a call without a name.
+    fn request_class_name(&mut self, metrics: Arc<ProxyMetrics>) {
+        // If the process has exited, `serve` reports that.
+        let Ok(invoked) = self.slot.invoke(&PyValue::of(Bytes::new())) else { return };
+        self.running.push(Box::pin(async move {
+            if let Ok(Outcome::Returned(value)) = invoked.await?.outcome
+                && let [class_name] = value.pieces()
+            {
+                metrics.set_type_name(String::from_utf8_lossy(class_name).into_owned());
+            }
+            None
+        }));
     }
 
     /// Forwards calls to the process until the actor is released.
@@ -148,9 +169,11 @@ impl HostedActor {
             let _ = reply.send(Err(cause));
             return Ok(());
         }
-        let Ok(outcome) = self.slot.invoke(call) else { return Err(reply) };
+        let (timer, sent_at) = (Arc::clone(&self.timer), Instant::now());
+        let Ok(invoked) = self.slot.invoke(call) else { return Err(reply) };
         self.running.push(Box::pin(async move {
-            let Some(outcome) = outcome.await else { return Some(reply) };
+            let Some(Invoked { outcome, is_sequential }) = invoked.await else { return Some(reply) };
+            timer.record(sent_at, is_sequential);
             // The caller may have gone.
             let _ = reply.send(outcome.map_err(HostError::into_cause).and_then(Outcome::into_result));
             None

@@ -5,6 +5,7 @@
 //! an actor without a name fails instead.
 
 pub(crate) mod actor;
+mod call_timer;
 pub(crate) mod mailbox;
 pub(crate) mod results;
 

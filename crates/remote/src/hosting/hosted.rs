@@ -2,7 +2,7 @@
 
 use std::any::{TypeId, type_name};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use actix::{Actor, Addr, Context};
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use crate::error::RegisterError;
 use crate::hosting::drain_state::DrainState;
 use crate::hosting::link_flow::LinkFlow;
 use crate::hosting::local_flow::LocalFlow;
+use crate::hosting::proxy_metrics::ProxyMetrics;
 use crate::hosting::totals::Reported;
 use crate::mailbox::delivery::Control;
 use crate::mailbox::dispatch::{AnyAddr, DispatchTable, Handling};
@@ -50,6 +51,7 @@ pub(crate) struct HostedActor {
     pub(crate) claim: Mutex<ClaimState>,
     pub(crate) drain: DrainState,
     pub(crate) reported: Reported,
+    pub(crate) proxy_metrics: OnceLock<Arc<ProxyMetrics>>,
 }
 
 impl HostedActor {
@@ -85,6 +87,7 @@ impl HostedActor {
             claim: Mutex::new(if is_spawned || is_group_member { ClaimState::Won } else { ClaimState::Pending }),
             drain: DrainState::default(),
             reported: Reported::default(),
+            proxy_metrics: OnceLock::new(),
         })
     }
 
@@ -199,10 +202,10 @@ impl HostedActor {
         ActorMetrics {
             name: self.status.name.to_string(),
             is_group_member: self.is_group_member,
-            type_name: self.type_name.to_owned(),
+            type_name: self.reported_type_name().to_owned(),
             mailbox_depth: self.mailbox_depth(),
-            handled: self.status.stats.handled(),
-            handling_times: self.status.stats.handling_times(),
+            handled: self.reported_stats().handled(),
+            handling_times: self.reported_stats().handling_times(),
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod draining;
 pub(crate) mod hosted;
 pub(crate) mod link_flow;
 pub(crate) mod local_flow;
+pub(crate) mod proxy_metrics;
 pub(crate) mod snapshots;
 pub(crate) mod table;
 pub(crate) mod totals;

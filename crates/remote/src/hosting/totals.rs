@@ -82,7 +82,7 @@ impl Totals {
 
     /// Adds what the actor has handled since the last call.
     pub(crate) fn add(&mut self, actor: &HostedActor) {
-        let stats = &actor.status.stats;
+        let stats = actor.reported_stats();
         let current = Counts { handled: stats.handled(), times: stats.handling_times() };
         let series = match self.named.get_mut(&SeriesKey::of(actor)) {
             Some(series) => series,

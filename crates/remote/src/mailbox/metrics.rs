@@ -112,13 +112,17 @@ impl HandlerStats {
 
     /// Notes the end of a handler.
     pub(crate) fn finish(&self, sample: Option<Sample>) {
+        self.record(sample.map(|Sample { started, weight }| (started.elapsed(), u64::from(weight))));
+    }
+
+    /// Counts a message. A timed one has its handling time, and the number of messages that it stands for.
+    pub(crate) fn record(&self, timed: Option<(Duration, u64)>) {
         // Only the actor's thread writes, so the counters need no atomic addition.
         let add = |counter: &AtomicU64, amount: u64| {
             counter.store(counter.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
         };
         add(&self.handled, 1);
-        let Some(Sample { started, weight }) = sample else { return };
-        let (elapsed, weight) = (started.elapsed(), u64::from(weight));
+        let Some((elapsed, weight)) = timed else { return };
         let bucket = HandlingTimes::BOUNDS.partition_point(|bound| *bound < elapsed);
         add(&self.counts[bucket], weight);
         add(&self.sum_us, elapsed.as_micros() as u64 * weight);
