@@ -110,7 +110,8 @@ def _describe_error(error: ErrorSummary) -> dict[str, Any]:
     ]
     message = _public_text(error.message, _MESSAGE_CHARACTERS_MAX)
     note = error.note and _public_text(error.note, _MESSAGE_CHARACTERS_MAX)
-    return {"type": _public_text(error.type), "message": message, "note": note, "traceback": calls}
+    cause = error.cause and _describe_error(error.cause)
+    return {"type": _public_text(error.type), "message": message, "note": note, "traceback": calls, "cause": cause}
 
 
 def _public_text(text: str, length: int = _CHARACTERS_MAX) -> str:

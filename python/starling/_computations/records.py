@@ -53,6 +53,8 @@ class ErrorSummary:
         The `filename`, `lineno` and `name` of each call, with the innermost last.
     note
         Starling's note on the function, its block or partition, and its file, or `None`. It names no arguments.
+    cause
+        The exception that has led to this one, as after `raise ... from`, or `None`. A long chain lacks its middle.
 
     Examples
     --------
@@ -65,6 +67,7 @@ class ErrorSummary:
     message: str
     traceback: tuple[traceback.FrameSummary, ...]
     note: str | None = None
+    cause: ErrorSummary | None = None
 
 
 @dataclasses.dataclass(frozen=True, repr=False)

@@ -3,12 +3,13 @@
 They have up to four parts:
 
 1. The *chain*: a pickle of the exception, its traceback entries and the chain of its cause. Releases up to 0.3.0 write
-   only this, and ignore what follows. That begins with the worker's name, if it is known.
+   only this, and ignore what follows. That begins with the text of `public_tracebacks.py`, which
+   `crates/core/src/failure.rs` reads for the dashboard, and with the worker's name, if it is known.
 2. The records of `exception_records.py`, compressed with the chain as the dictionary, so that repeating it is cheap.
 3. If those had to be cut to fit: the location of the uncut records, which the worker keeps in a file.
 4. The pickle of the task's key, or of that of its failed step.
 
-The name and the last three parts end with their length and a marker.
+The text, the name and the last three parts end with their length and a marker.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from starling import errors
-from starling._protocol import exception_pickles, exception_records, plain_pickles, tracebacks
+from starling._protocol import exception_pickles, exception_records, plain_pickles, public_tracebacks, tracebacks
 from starling._protocol.exception_records import Limits, Record
 
 _KIB: Final = 1024
@@ -54,6 +55,9 @@ _RECORDS_MARKER: Final = b"D"
 _LOCATION_MARKER: Final = b"F"
 _KEY_MARKER: Final = b"K"
 _WORKER_MARKER: Final = b"W"
+_TRACEBACK_MARKER: Final = b"T"
+_TRACEBACK_BYTES: Final = (4 * _KIB, 512)
+"""The limits that are tried for the dashboard's traceback. The last one fits beside a cut chain and cut records."""
 _KEY_BYTES_MAX: Final = 512
 CONTROL_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
@@ -87,12 +91,13 @@ def pack(
     text = "".join(traceback.format_exception_only(type(error), error)).strip()
     records = exception_records.dumps(error, _LIMITS, RECORDS_BYTES_MAX)
     chain = _pack_chain(error, _CHAIN_BYTES_MAX if len(records) <= _CHAIN_BYTES_MAX else _CUT_CHAIN_BYTES_MAX)
-    if packed := _append_records(_with_worker(chain, worker), records):
+    shown = public_tracebacks.format_traceback(error).encode(errors="backslashreplace")
+    if packed := _join_parts(chain, shown, worker, records):
         return text, packed
     if len(chain) > _CUT_CHAIN_BYTES_MAX:
         chain = _pack_chain(error, _CUT_CHAIN_BYTES_MAX)
-    chain = _with_worker(chain, worker)
-    packed = _append_records(chain, exception_records.dumps(error, _CUT_LIMITS, _CUT_RECORDS_BYTES_MAX)) or chain
+    cut_records = exception_records.dumps(error, _CUT_LIMITS, _CUT_RECORDS_BYTES_MAX)
+    packed = _join_parts(chain, shown, worker, cut_records) or _with_worker(chain, worker)
     if records and store is not None and (location := store(records)) is not None:
         packed += _trailer(json.dumps(location).encode(), _LOCATION_MARKER)
     return text, packed
@@ -119,6 +124,17 @@ def key_of(packed: bytes) -> Any:
     if pickled := _split_trailer(packed, _KEY_MARKER)[1]:
         with contextlib.suppress(plain_pickles.NotPlainError):
             return plain_pickles.loads(pickled)
+    return None
+
+
+def _join_parts(chain: bytes, shown: bytes, worker: str, records: bytes) -> bytes | None:
+    """The first two parts, with as much of the `shown` traceback as fits. `None` if the records do not fit."""
+    for max_bytes in sorted({min(limit, len(shown)) for limit in _TRACEBACK_BYTES}, reverse=True):
+        # The cut may be within a character.
+        body = exception_pickles.cut_middle(shown, max_bytes).decode(errors="ignore").encode()
+        with_traceback = chain and chain + _trailer(body, _TRACEBACK_MARKER)
+        if packed := _append_records(_with_worker(with_traceback, worker), records):
+            return packed
     return None
 
 

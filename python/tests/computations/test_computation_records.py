@@ -87,6 +87,23 @@ def test_a_failure_has_calls_but_no_source_or_credentials(client: Client, is_blo
     assert (first.filename, innermost.name, innermost.line, innermost.locals) == (__file__, "fetch", "", None)
 
 
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_a_failure_has_its_cause(client: Client, is_blocking: bool) -> None:
+    def wrap() -> None:
+        try:
+            fetch("https://ann:pa55@example.com/a.nc")
+        except ValueError as error:
+            raise RuntimeError("no data") from error
+
+    failing = dask.delayed(wrap)()
+    with pytest.raises(RuntimeError):
+        failing.compute(scheduler=client) if is_blocking else client.compute(failing).result()
+    cause = last_computation(client).error.cause
+    assert (cause.type, cause.traceback[-1].name, cause.cause) == ("ValueError", "fetch", None)
+    assert "example.com/a.nc" in cause.message
+    assert "pa55" not in cause.message
+
+
 def test_a_syntax_error_loses_its_source_text(client: Client) -> None:
     wait(client.map(compile, ["password: = 1"], ["text"], ["exec"]))
     error = last_computation(client).error
