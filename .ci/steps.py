@@ -281,7 +281,14 @@ OPTIONAL = [
         "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
         needs=(*FULL, "page"),
         load=ALONE,
-        paths=("dashboard", "crates/observe", "crates/page", "python/starling/_computations/publishing.py"),
+        paths=(
+            "dashboard",
+            "crates/observe",
+            "crates/page",
+            "python/starling/_computations/publishing.py",
+            "python/starling/_protocol/public_tracebacks.py",
+            "starling/tests/dashboard",
+        ),
     ),
     Step(
         "deploy-lints",

@@ -37,6 +37,7 @@ const FAILED = {
       { file: "/home/ada/projects/satellites/calibration/<b>analysis</b>.py", line: 12, function: "<module>" },
       { file: "sensors.py", line: 31, function: "calibrate" },
     ],
+    cause: { type: "KeyError", message: "'<i>gain</i>'", note: null, traceback: [{ file: "sensors.py", line: 29, function: "calibrate" }], cause: null },
   },
 };
 

@@ -3,6 +3,8 @@
 // The limits are those of `crates/observe/`: a row for each worker, bars of up to a quarter of a second, 100 transfers.
 // Workers and jobs are replaced continually, so that a leak in the page shows in its memory use.
 
+import { taskCounts } from "./counts.js";
+
 const TICK_MS = 500;
 /** The number of steps simulated before the first viewer connects. */
 const STEPS_PAST = 20;
@@ -19,7 +21,6 @@ const LIFE_MS = 10_000;
 /** A node's retention limits. */
 const PAST = { history: 1_200, events: 300, bars: 20_000 };
 
-const none = () => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0 });
 const pick = (random, list) => list[Math.floor(random() * list.length)];
 
 /** A cluster of `size` workers, each of which finishes 100 tasks a second. */
@@ -29,7 +30,7 @@ export function large(size, random) {
   const state = {
     at_ms: begin_ms, workers: {}, jobs: {}, functions: {}, history: [], transfers: [],
     cluster: {
-      served_by: "node-0001", version: "0.1.0", term: 305, leader: "node-0001", nodes: [], problems: [],
+      served_by: "node-0001", version: "0.1.0", term: 305, leader: "node-0001", nodes: [], problems: [], is_stale: false,
       losses: ["survives the loss of any one of node-0001, node-0002, node-0003; not of two at a time"],
     },
     events: [], bars: { from_ms: begin_ms, rows: [], forgotten: 0 },
@@ -61,8 +62,8 @@ export function large(size, random) {
   function submit() {
     const subject = SUBJECTS[jobsEver % SUBJECTS.length];
     const each = Math.round((0.2 + random()) * size * 3_000);
-    const functions = Object.fromEntries(STEPS.map((step) => [`${subject}::${step}`, { ...none(), waiting: each }]));
-    state.jobs[1_576_326_952 + jobsEver++] = { name: `${subject} 2026`, has_client: true, weight: 1, threads: 0, run_us: 0, is_detached: false, data_sets: [], counts: none(), functions };
+    const functions = Object.fromEntries(STEPS.map((step) => [`${subject}::${step}`, taskCounts({ waiting: each })]));
+    state.jobs[1_576_326_952 + jobsEver++] = { name: `${subject} 2026`, has_client: true, weight: 1, threads: 0, run_us: 0, is_detached: false, data_sets: [], counts: taskCounts(), functions };
   }
 
   /** Finishes some of a job's tasks, and returns true if none is left. */
@@ -72,7 +73,7 @@ export function large(size, random) {
       const todo = counts.waiting + counts.processing;
       const done = Math.min(todo, Math.round(ended / all.length));
       const processing = Math.min(todo - done, size);
-      Object.assign(counts, { waiting: todo - done - processing, processing, memory: Math.min(counts.memory + done, 5_000), released: counts.released + done });
+      Object.assign(counts, { waiting: todo - done - processing, processing, memory: Math.min(counts.memory + done, 5_000), released: counts.released + done, succeeded: counts.succeeded + done });
     }
     for (const key in job.counts) job.counts[key] = all.reduce((sum, counts) => sum + counts[key], 0);
     return job.counts.waiting + job.counts.processing === 0;
@@ -132,7 +133,7 @@ export function large(size, random) {
     }
     for (const [id, , , , number, , , failed] of rows) {
       const task = `1576326952.${rows.length}`;
-      if (failed) events.push({ at_ms: state.at_ms, level: "error", text: `task ${state.functions[number].name} (${task}) on node ${state.workers[id].node} failed: line 90412 has 11 fields and not 12`, task });
+      if (failed) events.push({ at_ms: state.at_ms, level: "error", text: `task ${state.functions[number].name} (${task}) on ${state.workers[id].name} failed: line 90412 has 11 fields and not 12`, task });
     }
     const ended = rows.reduce((sum, row) => sum + row[5], 0);
     const jobs = Object.entries(state.jobs);

@@ -38,7 +38,7 @@ function recorded() {
   }));
   const text = 'task flights::clean (7.12) failed: line 90412 has 11 fields and not 12 </script><script>alert("no")</script>';
   const overview = {
-    at_ms, cluster: { served_by: "", version: "0.1.0", term: 0, leader: null, nodes: [], problems: [], losses: [] }, workers: { 1: worker("<b>alpha</b>"), 2: worker("beta") },
+    at_ms, cluster: { served_by: "", version: "0.1.0", term: 0, leader: null, nodes: [], problems: [], is_stale: false, losses: [] }, workers: { 1: worker("<b>alpha</b>"), 2: worker("beta") },
     jobs: {}, functions, history, events: [{ at_ms, level: "error", text }], bars: { from_ms: at_ms - 60_000, rows, forgotten: 0 },
     transfers: [{ from: "beta", to: "<b>alpha</b>", nbytes: 6 * GIB, rate: GIB / 10 }],
   };

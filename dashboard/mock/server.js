@@ -8,6 +8,7 @@ import { createServer } from "node:http";
 import { fileURLToPath } from "node:url";
 
 import { computations } from "./computations.js";
+import { statesOf, taskCounts } from "./counts.js";
 import { large } from "./large.js";
 
 const DIST = new URL("../dist/", import.meta.url);
@@ -19,6 +20,10 @@ const FUNCTIONS = [
   { name: "flights::delay_by_airport", ms: 400, nbytes: 80 << 10, share: 0.05 },
 ];
 const MIB = 1 << 20;
+const ERROR = 'ValueError: chunk 17 of /srv/flights.csv: line 90412 has 11 fields and not 12\n<script>alert("no")</script>';
+const TRACEBACK = `Traceback (most recent call last):\n  File "/srv/<b>flights</b>.py", line 31, in clean\n${ERROR}`;
+/** The longest time without an update. A node sends them even if nothing changes. */
+const IDLE_UPDATE_MS = 2_000;
 
 /** The initial state of each scenario. */
 const SCENARIOS = {
@@ -69,6 +74,7 @@ function simulation(name) {
     leader: nodes.find((node) => node.leads)?.name ?? null,
     nodes,
     problems: isBad ? ["alpha cannot write to its disk: no new detached jobs and data sets are stored"] : [],
+    is_stale: name === "leaderless",
     losses: losses[name] ?? ["survives the loss of any one of alpha, beta, gamma; not of two at a time"],
   };
   const workers = {};
@@ -82,7 +88,7 @@ function simulation(name) {
   const jobs = {};
   tasks.forEach(([name, count], at) => {
     const functions = {};
-    for (const { name, share } of FUNCTIONS) functions[name] = { waiting: Math.round(count * share), queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0 };
+    for (const { name, share } of FUNCTIONS) functions[name] = taskCounts({ waiting: Math.round(count * share) });
     jobs[1_576_326_952 + at] = { name, has_client: at !== 1, weight: 1 + at, threads: 0, run_us: 0, is_detached: at === 1, data_sets: at === 1 ? ["prices-2026"] : [], counts: {}, functions };
   });
   const functions = {};
@@ -90,7 +96,7 @@ function simulation(name) {
   state.bars.from_ms = state.at_ms;
   const free = new Map(Object.keys(workers).map((id) => [id, new Array(threads).fill(state.at_ms)]));
   const sum = (job) => {
-    const total = { waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0 };
+    const total = taskCounts();
     for (const counts of Object.values(job.functions)) for (const key in total) total[key] += counts[key];
     job.counts = total;
     job.threads = total.processing;
@@ -144,6 +150,7 @@ function simulation(name) {
           const counts = all[chosen.name];
           counts.waiting = Math.max(0, counts.waiting - 1);
           counts[failed ? "erred" : random() < 0.7 ? "released" : "memory"]++;
+          counts[failed ? "failed" : "succeeded"]++;
           functions[number] ??= { name: chosen.name, finished: 0, failed: 0, run_us: 0, run_us_max: 0, slowest: "", nbytes: 0 };
           const known = functions[number];
           known.finished += 1 - failed;
@@ -152,7 +159,7 @@ function simulation(name) {
           known.nbytes += chosen.nbytes;
           const task = `${job}.${counts.released + counts.memory}`;
           if (ms * 1_000 > known.run_us_max) Object.assign(known, { run_us_max: Math.round(ms * 1_000), slowest: task });
-          if (failed) events.push({ at_ms: state.at_ms, level: "error", text: `task ${chosen.name} (${task}) on node ${worker.node} failed: chunk 17 of /srv/flights.csv: line 90412 has 11 fields and not 12\n<script>alert("no")</script>`, task });
+          if (failed) events.push({ at_ms: state.at_ms, level: "error", text: `task ${chosen.name} (${task}) on ${worker.name} raised ${ERROR}`, task, traceback: TRACEBACK });
           ended++;
           at += ms + (random() < 0.04 ? 250 * random() : 1);
         }
@@ -211,7 +218,7 @@ const WHY = {
   waiting: "waits for 2 inputs:\n  flights::load_chunk (1576326952.4411), which is processing\n  flights::load_chunk (1576326952.4412), which is queued",
   queued: "is queued: its inputs are there, and no worker has capacity for it\n  300 tasks are in its queue; the next is flights::clean (1576326952.812), which is queued\n  alpha: has 6 tasks, which are expected to take 41 ms",
   no_worker: "could run, but no worker may run it:\n  alpha: has 0 of the resource gpu, and the task takes 1\n  beta: has 0 of the resource gpu, and the task takes 1",
-  erred: "has failed: task flights::clean (1576326952.812) failed: line 90412 has 11 fields and not 12",
+  erred: `has failed: task flights::clean (1576326952.812) on beta raised ${ERROR}`,
 };
 
 function profile(state) {
@@ -242,13 +249,15 @@ function actorMetrics(state) {
 }
 
 function entities(state) {
-  const none = { hosts: [], undelivered_posts: 0, dead_letters: 0, table_bytes: 0, log_bytes: 0, lagging: [] };
+  const none = { hosts: [], undelivered_posts: 0, dead_letters: 0, table_bytes: 0, log_bytes: 0, lagging: [], feeds: [] };
   if (Object.keys(state.jobs).length === 0) return none;
   const load = { shards: 256, active: 12_000, bytes: 3 * MIB, handled: 480_000, failed: 7, stuck: 2 };
   const cart = { type_name: "<i>cart</i>", hosted_version: 1, node: "alpha", version: 1, load };
   const hosts = [cart, { ...cart, node: "beta", version: 2, load: { ...load, shards: 0, stuck: 0 } }, { ...cart, node: "gamma", load: null }];
-  return { hosts, undelivered_posts: 14, dead_letters: 3, table_bytes: 120 * MIB, log_bytes: 6 * MIB, lagging: ["gamma"] };
+  return { hosts, undelivered_posts: 14, dead_letters: 3, table_bytes: 120 * MIB, log_bytes: 6 * MIB, lagging: ["gamma"], feeds: [{ type_name: "<i>cart</i>", name: "report", pending: 1_200 }] };
 }
+
+const NEEDS_NO_LEADER = ["/api/v1/overview", "/api/v1/logs", "/api/v1/round-trips"];
 
 const STORE_TRAFFIC = { slots: 2, waiting_slots: 1.5, requests_in_flight: 24, read_bytes_per_second: 90 * MIB, written_bytes_per_second: 0, throttled_per_second: 0.5 };
 
@@ -286,14 +295,23 @@ function answer(state, url, clientComputations) {
   if (path.startsWith("tasks/")) {
     const task = path.slice(6);
     if (!/^\d+\.\d+$/.test(task)) return undefined;
+    const failure = state.events.findLast((event) => event.task === task);
+    if (failure) return { task, name: "", text: `task ${task} has been released after this failure:\n${failure.text}`, traceback: failure.traceback };
     const key = state.jobs[task.split(".")[0]] && Object.keys(WHY)[Math.floor(task.split(".")[1] / 1_000)];
     return { task, name: "flights::clean", text: `task flights::clean (${task}) ${WHY[key] ?? "is not known: it was never submitted, or everybody who held its result has released it"}` };
   }
   const job = state.jobs[/^jobs\/(\d+)\/graph$/.exec(path)?.[1]];
-  if (job && job.name !== "") return { nodes: Object.entries(job.functions).map(([name, counts]) => ({ name, task: null, counts })), edges: [[0, 1, 4_800], [1, 2, 4_800], [2, 3, 36_000]] };
-  const one = (key) => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0, [key]: 1 });
+  if (job && job.name !== "") return { nodes: Object.entries(job.functions).map(([name, counts]) => ({ name, task: null, counts: statesOf(counts) })), edges: [[0, 1, 4_800], [1, 2, 4_800], [2, 3, 36_000]] };
+  const one = (key) => statesOf({ [key]: 1 });
   const node = (_, at) => ({ name: at < 16 ? "flights::load_chunk" : at < 24 ? "flights::clean" : "flights::delay_by_airport", task: `1576326954.${at}`, counts: one(at < 10 ? "memory" : at < 14 ? "processing" : "waiting") });
   return { nodes: Array.from({ length: 25 }, node), edges: Array.from({ length: 24 }, (_, at) => (at < 16 ? [at, 16 + (at >> 1), 1] : [at, 24, 1])) };
+}
+
+/** The update of a mock whose clock stands still. */
+function emptyUpdate({ at_ms, history }) {
+  const unchanged = { set: {}, gone: [] };
+  const sample = { rate: 0, busy: 0, threads: 0, unfinished: 0, memory: 0, on_disk: 0, process: 0, ...history.at(-1), at_ms, is_after_gap: false };
+  return { at_ms, workers: unchanged, jobs: unchanged, functions: unchanged, sample, events: [], bars: { from_ms: at_ms, rows: [], forgotten: 0 } };
 }
 
 /**
@@ -311,8 +329,13 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
   const tell = (change) => {
     const update = step();
     change?.(update);
-    for (const viewer of viewers) send(viewer, "update", update);
+    broadcast(update);
   };
+  const broadcast = (update) => {
+    for (const viewer of viewers) send(viewer, "update", update);
+    idleTimer.refresh();
+  };
+  const idleTimer = setTimeout(() => broadcast(emptyUpdate(state)), IDLE_UPDATE_MS);
   const tick = () => isBehind() || tell();
   const timer = speed > 0 ? setInterval(tick, TICK_MS / speed) : undefined;
   /** Advances the clock by `ms`, as fast as the viewers read. */
@@ -334,6 +357,9 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
         viewers.add(response);
         return request.on("close", () => viewers.delete(response));
       }
+      if (!state.cluster.leader && !NEEDS_NO_LEADER.includes(url.pathname)) {
+        return json(504, { error: "the cluster does not answer in time: it is busy, or has no leader; check `node status`" });
+      }
       const value = answer(state, url, computations(scenario, state.at_ms, started_ms));
       return value ? json(200, value) : json(400, { error: "this is not a task's id: write it as JOB.INDEX, such as 7.12" });
     }
@@ -347,6 +373,7 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
   await new Promise((listening) => server.listen(port, "127.0.0.1", listening));
   const close = () => {
     clearInterval(timer);
+    clearTimeout(idleTimer);
     server.closeAllConnections();
     return new Promise((closed) => server.close(closed));
   };

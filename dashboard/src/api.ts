@@ -57,6 +57,8 @@ export interface ErrorSummary {
   /** Starling's note on the function, its block or partition, and its file. */
   note: string | null;
   traceback: { file: string; line: number | null; function: string }[];
+  /** The exception that has led to this one. */
+  cause: ErrorSummary | null;
 }
 
 /** A computation of a data frame. `reason` names the first step that ran as Python tasks. */
@@ -142,6 +144,8 @@ export interface Cluster {
   leader: string | null;
   nodes: Node[];
   problems: string[];
+  /** True if the workers and jobs are those of an earlier poll, because no scheduler has answered. */
+  is_stale: boolean;
   losses: string[];
 }
 
@@ -207,6 +211,17 @@ export interface Counts {
   released: number;
 }
 
+/** The tasks that have ended, including those that the scheduler has forgotten. */
+export interface Outcomes {
+  succeeded: number;
+  failed: number;
+  cancelled: number;
+  never_ran: number;
+  unknown: number;
+}
+
+export type TaskCounts = Counts & Outcomes;
+
 export interface Job {
   name: string;
   has_client: boolean;
@@ -215,8 +230,8 @@ export interface Job {
   run_us: number;
   is_detached: boolean;
   data_sets: string[];
-  counts: Counts;
-  functions: Record<string, Counts>;
+  counts: TaskCounts;
+  functions: Record<string, TaskCounts>;
 }
 
 export interface TaskFunction {
@@ -247,6 +262,7 @@ export interface ClusterEvent {
   level: "info" | "warning" | "error";
   text: string;
   task?: string;
+  traceback?: string;
   /** The name of the node, for a line of its log. */
   node?: string;
 }
@@ -264,6 +280,7 @@ export interface Explanation {
   task: string;
   name: string;
   text: string;
+  traceback?: string;
 }
 
 export interface Tasks {
@@ -325,6 +342,14 @@ export interface Entities {
   table_bytes: number;
   log_bytes: number;
   lagging: string[];
+  feeds: ChangeFeed[];
+}
+
+/** `pending` is the number of entities whose changes the feed's consumer has not acknowledged. */
+export interface ChangeFeed {
+  type_name: string;
+  name: string;
+  pending: number;
 }
 
 /** One type of entities on one node. An absent node has no load. */
@@ -346,15 +371,28 @@ export class ApiError extends Error {
   }
 }
 
-export async function get<T>(path: string): Promise<T> {
-  const response = await fetch(path);
-  if (response.ok) return (await response.json()) as T;
+/** The timeout of a request. A node that runs answers within 10 s, if only with an error. */
+const TIMEOUT_MS = 12_000;
+const NO_ANSWER = "the node does not answer";
+const WRONG_TOKEN = "This token is wrong, has expired, or belongs to another cluster.";
+
+export async function get<T>(path: string, timeout_ms = TIMEOUT_MS): Promise<T> {
+  // The browser's own messages, such as "Failed to fetch", explain nothing.
+  const fail = (cause: unknown): never => {
+    throw new Error(NO_ANSWER, { cause });
+  };
+  const response = await fetch(path, { signal: AbortSignal.timeout(timeout_ms) }).catch(fail);
+  if (response.ok) return (await response.json().catch(fail)) as T;
   const problem = (await response.json().catch(() => ({}))) as { error?: string };
   throw new ApiError(response.status, problem.error ?? `the node answered with status ${response.status}`);
 }
 
 /** Exchanges a token for a cookie. */
 export async function signIn(token: string): Promise<void> {
-  const response = await fetch("api/session", { method: "POST", headers: { authorization: `Bearer ${token}` } });
-  if (!response.ok) throw new ApiError(response.status, "This token is wrong, has expired, or belongs to another cluster.");
+  // A header cannot carry other characters, and no token has any.
+  if (!/^[\x20-\x7e]*$/.test(token)) throw new Error(WRONG_TOKEN);
+  const request = { method: "POST", headers: { authorization: `Bearer ${token}` }, signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const response = await fetch("api/session", request).catch(() => undefined);
+  if (!response) throw new Error("The node does not answer.");
+  if (!response.ok) throw new ApiError(response.status, WRONG_TOKEN);
 }

@@ -4,8 +4,10 @@ import { useState } from "preact/hooks";
 
 import type { ClientComputation, ErrorSummary, FunctionTime } from "./api";
 import { count, duration, things, time } from "./format";
+import { isCurrent, model } from "./model";
 import { Card, useAnswer } from "./parts";
 
+const COMPUTATIONS_PATH = "api/v1/client-computations";
 /** The polling interval. Clients report as often. */
 const COMPUTATIONS_MS = 2_000;
 /** The number of running computations, of failed ones and of the others that are shown without a click. */
@@ -14,7 +16,7 @@ const SHOWN_OF_EACH_GROUP = 4;
 const FUNCTIONS_NAMED = 3;
 
 export function useComputations(): ClientComputation[] | undefined {
-  return useAnswer<ClientComputation[]>("api/v1/client-computations", COMPUTATIONS_MS);
+  return useAnswer<ClientComputation[]>(COMPUTATIONS_PATH, COMPUTATIONS_MS);
 }
 
 export function isRunning({ outcome, is_stale }: ClientComputation): boolean {
@@ -68,7 +70,11 @@ function ComputationRow({ computation }: { computation: ClientComputation }) {
           <Functions all={functions} isComplete={isComplete} />
         </details>
       )}
-      {error && <Traceback error={error} />}
+      {error && (
+        <pre>
+          <Traceback error={error} />
+        </pre>
+      )}
     </li>
   );
 }
@@ -82,6 +88,7 @@ function describeState({ at_ms, is_stale, outcome, seconds, seconds_left }: Clie
   if (is_stale) return `no report from its client since ${time(at_ms)}`;
   if (outcome === "finished") return `finished in ${formatSeconds(seconds)}`;
   if (outcome !== "running") return `${outcome} after ${formatSeconds(seconds)}`;
+  if (!isCurrent() || model.failedPolls.has(COMPUTATIONS_PATH)) return `was running at ${time(at_ms)}`;
   const left = seconds_left === null ? "" : `, about ${formatSeconds(Math.max(Math.round(seconds_left), 1))} left`;
   return `running for ${formatSeconds(seconds)}${left}`;
 }
@@ -104,7 +111,7 @@ function Bar({ tasks, finished }: { tasks: number; finished: number }) {
   const part = tasks > 0 ? Math.min(finished / tasks, 1) : 0;
   return (
     <div class="progress" role="img" aria-label={`${count(finished)} of ${things(tasks, "task")} done`}>
-      {part > 0 && <i class="done" style={{ flexGrow: part }} />}
+      {part > 0 && <i class="succeeded" style={{ flexGrow: part }} />}
       {part < 1 && <i class="waiting" style={{ flexGrow: 1 - part }} />}
     </div>
   );
@@ -127,14 +134,16 @@ function Functions({ all, isComplete }: { all: FunctionTime[]; isComplete: boole
   );
 }
 
-/** The error as Python prints it, without source lines. */
+/** The error and its causes as Python prints them, without source lines. */
 function Traceback({ error }: { error: ErrorSummary }) {
   const lines = error.traceback.map((frame) => `  File "${frame.file}", line ${frame.line ?? "?"}, in ${frame.function}\n`);
   return (
-    <pre>
+    <>
+      {error.cause && <Traceback error={error.cause} />}
+      {error.cause && "\n\nThe above exception led to the following exception:\n\n"}
       {lines.length > 0 && `Traceback (most recent call last):\n${lines.join("")}`}
       <b>{error.message ? `${error.type}: ${error.message}` : error.type}</b>
       {error.note && `\n${error.note}`}
-    </pre>
+    </>
   );
 }

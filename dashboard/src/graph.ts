@@ -1,7 +1,7 @@
 // Layout and drawing of a job's task graph, with dependencies on the left and dependents on the right.
 
-import type { Counts, Graph } from "./api";
-import { count, shortName } from "./format";
+import type { Counts, Graph, TaskCounts } from "./api";
+import { total } from "./counts";
 
 /** The position of a node: its column, and its row in that column. */
 export interface Place {
@@ -37,15 +37,25 @@ export function arrange(graph: Graph): Place[] {
   return places;
 }
 
-/** The state that a person should see first. */
-export function mainState(counts: Counts): string {
-  const order = ["erred", "no_worker", "processing", "queued", "waiting"] as const;
-  return order.find((state) => counts[state] > 0) ?? "done";
+/** The state of each task that a person should see. A released task has succeeded if one of its dependents has. */
+export function taskStates(graph: Graph): string[] {
+  const states = graph.nodes.map(({ counts }) => mainState(counts) ?? (counts.memory > 0 ? "done" : "released"));
+  // A task's inputs come before it.
+  for (const [input, task] of graph.edges.toSorted((one, other) => other[1] - one[1])) {
+    if (states[task] === "done" && states[input] === "released") states[input] = "done";
+  }
+  return states;
 }
 
-export function finishedPart(counts: Counts): number {
-  const all = Object.values(counts).reduce((sum, value) => sum + value, 0);
-  return (counts.memory + counts.released) / Math.max(1, all);
+/** The state of a function's tasks that a person should see first. */
+export function functionState(counts: TaskCounts): string {
+  if (counts.failed > 0) return "erred";
+  return mainState({ ...counts, erred: 0 }) ?? (counts.succeeded === total(counts) ? "done" : "released");
+}
+
+function mainState(counts: Counts): string | undefined {
+  const order = ["erred", "no_worker", "processing", "queued", "waiting"] as const;
+  return order.find((state) => counts[state] > 0);
 }
 
 export interface Size {
@@ -63,11 +73,4 @@ export function size(graph: Graph, places: Place[]): Size {
   const columns = Math.max(0, ...places.map((place) => place.column)) + 1;
   const rows = Math.max(0, ...places.map((place) => place.row)) * 2 + 1;
   return { width: (columns - 1) * step[0] + box[0] + 4, height: (rows - 1) * step[1] + box[1] + 4, step, box };
-}
-
-export function text(node: Graph["nodes"][number]): [string, string] {
-  const counts = node.counts;
-  const all = Object.values(counts).reduce((sum, value) => sum + value, 0);
-  const finished = counts.memory + counts.released;
-  return [shortName(node.name), node.task ?? `${count(finished)} of ${count(all)} done`];
 }

@@ -5,7 +5,7 @@ import { useEffect, useReducer } from "preact/hooks";
 import type { Overview } from "./api";
 import { signIn } from "./api";
 import { time } from "./format";
-import { connect, model, reportSignInError, start, subscribe } from "./model";
+import { connect, isCurrent, model, reportSignInError, start, subscribe } from "./model";
 import { ActorsPage } from "./pages/actors";
 import { EntitiesPage } from "./pages/entities";
 import { EventsPage } from "./pages/events";
@@ -24,6 +24,8 @@ interface Page {
   title: string;
   question: string;
   show: ComponentType<{ data: Overview; rest: string }>;
+  /** True if the page stays up to date without a scheduler. */
+  needsNoLeader?: boolean;
 }
 
 const PAGES: Page[] = [
@@ -34,8 +36,8 @@ const PAGES: Page[] = [
   { path: "profile", title: "Profile", question: "What do the tasks spend their time on?", show: ProfilePage },
   { path: "actors", title: "Actors", question: "Do the actors keep up with their messages?", show: ActorsPage },
   { path: "entities", title: "Entities", question: "Are the entities answering, and stored?", show: EntitiesPage },
-  { path: "nodes", title: "Nodes", question: "Which machines are there, and which is the leader?", show: MeshPage },
-  { path: "events", title: "Events", question: "What has happened?", show: EventsPage },
+  { path: "nodes", title: "Nodes", question: "Which machines are there, and which is the leader?", show: MeshPage, needsNoLeader: true },
+  { path: "events", title: "Events", question: "What has happened?", show: EventsPage, needsNoLeader: true },
 ];
 /** The pages of a performance report. */
 const REPORT_PAGES: Page[] = [
@@ -77,10 +79,11 @@ function App() {
   const { connection, data } = model;
   const [page, rest] = place();
   useEffect(() => {
-    const isBad = connection !== "report" && data && !data.cluster.leader;
+    const isBad = data && !isCurrent();
     document.title = `${isBad ? "⚠ " : ""}${page.title} – Starling`;
   });
   if (connection === "no-token") return <SignIn />;
+  const isStale = connection === "lost" || (!isCurrent() && !page.needsNoLeader);
   return (
     <>
       <button type="button" class="skip" onClick={() => document.getElementById("main")?.focus()}>
@@ -100,9 +103,15 @@ function App() {
         <Status />
       </header>
       <main id="main" tabIndex={-1}>
-        {connection === "lost" && data && <Lost data={data} />}
+        {data && <Staleness data={data} isStale={isStale} />}
         {page.question && <h1>{page.question}</h1>}
-        {data ? <page.show data={data} rest={rest} /> : <NoData />}
+        {data ? (
+          <div class={isStale ? "stale" : undefined}>
+            <page.show data={data} rest={rest} />
+          </div>
+        ) : (
+          <NoData />
+        )}
       </main>
     </>
   );
@@ -110,10 +119,12 @@ function App() {
 
 function Status() {
   const { connection, data } = model;
-  const text = { connecting: "connecting", live: "live", lost: "not connected", "no-token": "", report: `report of ${new Date(data?.at_ms ?? 0).toLocaleString("en-GB")}` }[connection];
+  const state = connection === "live" && !isCurrent() ? "outdated" : connection;
+  const outdated = data?.cluster.leader ? "scheduler does not answer" : "no leader";
+  const text = { connecting: "connecting", live: "live", outdated, lost: "not connected", "no-token": "", report: `report of ${new Date(data?.at_ms ?? 0).toLocaleString("en-GB")}` }[state];
   const from = data?.cluster.served_by && `from ${data.cluster.served_by}, `;
   return (
-    <span class={`status ${connection}`} title={data && `${from}release ${data.cluster.version}`}>
+    <span class={`status ${state}`} title={data && `${from}release ${data.cluster.version}`}>
       {text}
     </span>
   );
@@ -130,6 +141,19 @@ function NoData() {
   );
 }
 
+/** The notice that the page, or a part of it, is not up to date. */
+function Staleness({ data, isStale }: { data: Overview; isStale: boolean }) {
+  if (model.connection === "lost") return <Lost data={data} />;
+  const [failedPoll] = model.failedPolls.values();
+  if (!isStale && !failedPoll) return null;
+  const cause = data.cluster.leader ? "The scheduler does not answer." : "The cluster has no leader. Tasks wait until more than half of the voters are up.";
+  return (
+    <p class="notice warning" role="alert">
+      {isStale ? `${cause} The figures below are the last that a leader reported.` : `A part of this page is not up to date: ${failedPoll}.`}
+    </p>
+  );
+}
+
 /** The notice that the node is unreachable, with other nodes that may serve the dashboard. */
 function Lost({ data }: { data: Overview }) {
   const hosts = data.cluster.nodes
@@ -139,7 +163,7 @@ function Lost({ data }: { data: Overview }) {
   return (
     <div class="notice warning" role="alert">
       <p>
-        {data.cluster.served_by} has not answered since {time(data.at_ms)}. The metrics are from then. This page reconnects once the node is
+        {data.cluster.served_by} has not answered since {time(data.at_ms)}. The figures below are from then. This page reconnects once the node is
         back.
       </p>
       {hosts.length > 0 && (

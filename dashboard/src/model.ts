@@ -1,12 +1,18 @@
 // The state of the cluster, which the live stream keeps up to date.
 
-import type { Changes, Counts, Job, Overview, Recorded, Update, Worker } from "./api";
+import type { Changes, ClusterEvent, Job, Overview, Recorded, Update, Worker } from "./api";
 import { ApiError, get } from "./api";
+import { unfinished } from "./counts";
 import { addBars, followWorkers, resetLanes } from "./lanes";
 import { knownFrom } from "./recorded";
 
 const SAMPLES_MAX = 1_200;
-const EVENTS_MAX = 300;
+/** The number of failures of tasks, and also that of other events. The node keeps more, so it can explain each failure. */
+const EVENTS_MAX = 250;
+/** The silence after which the data is stale. The node sends an update twice a second, or every few seconds without a leader. */
+const SILENT_SECONDS_MAX = 8;
+/** The time in which the first message must arrive once the node has answered. It may have megabytes. */
+const SNAPSHOT_SECONDS_MAX = 60;
 /** The time over which the speed of a job is measured. */
 const SPEED_MS = 30_000;
 
@@ -19,6 +25,8 @@ export interface Model {
   knownFrom: number;
   /** The reason that the node gave when it refused to answer. */
   problem?: string;
+  /** The error of each polled path whose last request has failed. */
+  failedPolls: Map<string, string>;
   /** Why the last token, from a link or the form, was not accepted. */
   signInError?: string;
   /** The data of a report, in addition to the cluster state. */
@@ -27,7 +35,12 @@ export interface Model {
   version: number;
 }
 
-export const model: Model = { connection: "connecting", knownFrom: 0, version: 0 };
+export const model: Model = { connection: "connecting", knownFrom: 0, failedPolls: new Map(), version: 0 };
+
+/** False if the workers and jobs are not up to date, because the node or its scheduler does not answer. */
+export function isCurrent(): boolean {
+  return model.connection === "report" || (model.connection === "live" && !model.data?.cluster.is_stale);
+}
 
 const listeners = new Set<() => void>();
 let isScheduled = false;
@@ -38,7 +51,8 @@ export function subscribe(listener: () => void): () => void {
   return () => listeners.delete(listener);
 }
 
-function changed() {
+/** Has the page drawn again. */
+export function changed() {
   model.version++;
   if (isScheduled) return;
   isScheduled = true;
@@ -57,6 +71,13 @@ function trim(list: unknown[], max: number) {
   if (list.length > max * 1.1) list.splice(0, list.length - max);
 }
 
+function trimEvents(events: ClusterEvent[]): ClusterEvent[] {
+  const failures = events.filter((event) => event.task).slice(-EVENTS_MAX);
+  const others = events.filter((event) => !event.task).slice(-EVENTS_MAX);
+  // Failures from the time without a viewer arrive late.
+  return [...others, ...failures].sort((one, other) => one.at_ms - other.at_ms);
+}
+
 export function apply(data: Overview, update: Update) {
   const before_ms = data.at_ms;
   data.at_ms = update.at_ms;
@@ -67,8 +88,7 @@ export function apply(data: Overview, update: Update) {
   merge(data.functions, update.functions);
   data.history.push(update.sample);
   trim(data.history, SAMPLES_MAX);
-  data.events.push(...update.events);
-  trim(data.events, EVENTS_MAX);
+  if (update.events.length > 0) data.events = trimEvents([...data.events, ...update.events]);
   followWorkers(data, before_ms);
   addBars(data, update.bars.rows, update.bars.from_ms);
   data.bars.forgotten += update.bars.forgotten;
@@ -90,6 +110,7 @@ export function workerIds(workers: Record<string, Worker>): string[] {
 function begin(data: Overview, connection: Connection) {
   resetLanes(data, model.report?.moves);
   sorted = [];
+  progress.clear();
   // A report has all its bars at once.
   addBars(data, data.bars.rows, data.bars.from_ms, connection === "report" ? Infinity : undefined);
   model.knownFrom = knownFrom(data);
@@ -106,7 +127,7 @@ function measure(data: Overview) {
   for (const id of progress.keys()) if (!data.jobs[id]) progress.delete(id);
   for (const [id, job] of Object.entries(data.jobs)) {
     const points = progress.get(id) ?? [];
-    points.push({ at: data.at_ms, done: done(job.counts, job) });
+    points.push({ at: data.at_ms, done: job.counts.succeeded });
     while (points.length > 2 && points[0]!.at < data.at_ms - SPEED_MS) points.shift();
     progress.set(id, points);
   }
@@ -116,18 +137,8 @@ function measure(data: Overview) {
 export function remaining(id: string, job: Job): number | undefined {
   const points = progress.get(id) ?? [];
   const [first, last] = [points[0], points.at(-1)];
-  if (!model.data?.cluster.leader || !first || !last || last.at - first.at < 3_000 || last.done <= first.done) return undefined;
+  if (!isCurrent() || !first || !last || last.at - first.at < 3_000 || last.done <= first.done) return undefined;
   return (unfinished(job.counts) * (last.at - first.at) * 1_000) / (last.done - first.done);
-}
-
-export function unfinished(counts: Counts): number {
-  return counts.waiting + counts.queued + counts.no_worker + counts.processing;
-}
-
-/** The finished tasks. Those that the scheduler has forgotten are only in the counts of functions. */
-export function done(counts: Counts, job?: Job): number {
-  const released = Object.values(job?.functions ?? {}).reduce((sum, one) => sum + one.released, 0);
-  return counts.memory + Math.max(counts.released, released);
 }
 
 /** Shows the data inside a report, or follows the live stream. */
@@ -145,35 +156,64 @@ export function reportSignInError(error: Error) {
   changed();
 }
 
+/** Notes the error of a polled path, or without one that the path is no longer in error. */
+export function reportPoll(path: string, problem?: string) {
+  if (model.failedPolls.get(path) === problem) return;
+  if (problem === undefined) model.failedPolls.delete(path);
+  else model.failedPolls.set(path, problem);
+  changed();
+}
+
+function setConnection(connection: Connection) {
+  if (model.connection === connection) return;
+  model.connection = connection;
+  changed();
+}
+
 export function connect() {
   const stream = new EventSource("api/v1/stream");
-  const set = (connection: Connection) => {
-    if (model.connection !== connection) {
-      model.connection = connection;
-      changed();
-    }
+  let hasSnapshot = false;
+  let silentSeconds = 0;
+  // A frozen node and a cut network close no connection. Ticks are counted instead of reading the clock, so that the
+  // time in which this page itself was busy or suspended does not count.
+  const watchdog = setInterval(() => {
+    if (++silentSeconds < SILENT_SECONDS_MAX) return;
+    setConnection("lost");
+    const isDownloading = stream.readyState === EventSource.OPEN && !hasSnapshot;
+    if (isDownloading && silentSeconds < SNAPSHOT_SECONDS_MAX) return;
+    close();
+    connect();
+  }, 1_000);
+  const close = () => {
+    clearInterval(watchdog);
+    stream.close();
   };
   stream.addEventListener("overview", (event) => {
-    model.signInError = undefined;
+    hasSnapshot = true;
+    silentSeconds = 0;
+    model.signInError = model.problem = undefined;
     begin(JSON.parse(event.data) as Overview, "live");
   });
   stream.addEventListener("update", (event) => {
     if (!model.data) return;
+    silentSeconds = 0;
     model.connection = "live";
     apply(model.data, JSON.parse(event.data) as Update);
     measure(model.data);
     changed();
   });
   stream.addEventListener("error", () => {
+    hasSnapshot = false;
+    if (model.data || stream.readyState !== EventSource.CLOSED) setConnection("lost");
     // The browser reconnects automatically, unless the node rejected the request.
-    if (stream.readyState !== EventSource.CLOSED) return set("lost");
-    stream.close();
+    if (stream.readyState !== EventSource.CLOSED) return;
+    close();
     get("api/v1/actors").then(
       () => setTimeout(connect, 1_000),
       (error) => {
-        if (error instanceof ApiError && error.status === 401) return set("no-token");
+        if (error instanceof ApiError && error.status === 401) return setConnection("no-token");
         model.problem = error instanceof ApiError ? error.message : undefined;
-        set("lost");
+        setConnection("lost");
         setTimeout(connect, 2_000);
       },
     );

@@ -5,34 +5,39 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
 
-import type { Counts, Sample } from "./api";
+import type { Sample, TaskCounts } from "./api";
 import { get } from "./api";
+import { PARTS, total } from "./counts";
 import { bytes, count, shortName } from "./format";
+import { isCurrent, model, reportPoll } from "./model";
 import { queryOf } from "./queries";
 
-/** The task states in lifecycle order, each with its label. */
-export const STATES = [
-  { key: "done", label: "done" },
-  { key: "processing", label: "running" },
-  { key: "queued", label: "ready" },
-  { key: "waiting", label: "waiting for inputs" },
-  { key: "no_worker", label: "no worker may run them" },
-  { key: "erred", label: "failed" },
-] as const;
-
-/** A bar that shows how many tasks are in each state. */
-export function Progress({ counts, done }: { counts: Counts; done: number }) {
-  const values = { ...counts, done };
-  const total = STATES.reduce((sum, { key }) => sum + values[key], 0);
-  const parts = STATES.filter(({ key }) => values[key] > 0);
-  const text = parts.map(({ key, label }) => `${count(values[key])} ${label}`).join(", ") || "no tasks";
+/** A bar that shows how many tasks are in each state, or have ended in each way. */
+export function Progress({ counts }: { counts: TaskCounts }) {
+  const parts = PARTS.filter(({ key }) => counts[key] > 0);
+  const text = parts.map(({ key, label }) => `${count(counts[key])} ${label}`).join(", ") || "no tasks";
   return (
     <div class="progress" role="img" aria-label={text} title={text}>
       {parts.map(({ key }) => (
-        <i key={key} class={key} style={{ flexGrow: values[key] / total }} />
+        <i key={key} class={key} style={{ flexGrow: counts[key] / total(counts) }} />
       ))}
     </div>
   );
+}
+
+/** Good news about the present, which is withheld while the data is not up to date. */
+export function Verdict({ children }: { children: ComponentChildren }) {
+  return isCurrent() ? <p class="notice good">{children}</p> : <UnknownState />;
+}
+
+export function UnknownState() {
+  return <p class="notice">The current state is not known.</p>;
+}
+
+/** Stands in for the first answer of a polled path. */
+export function Loading({ path }: { path: string }) {
+  const isExpected = isCurrent() && !model.failedPolls.has(path);
+  return <p class="quiet">{isExpected ? "Loading …" : "There is no data, because the cluster does not answer."}</p>;
 }
 
 /** The short name of a function. The stages of different queries may have the same one, so they have their query, too. */
@@ -45,10 +50,12 @@ export function FunctionName({ name }: { name: string }) {
   );
 }
 
-export function Legend() {
+/** The legend of these tasks' bars. It names an unknown outcome only if a task has one. */
+export function Legend({ all }: { all: TaskCounts[] }) {
+  const parts = PARTS.filter(({ key }) => key !== "unknown" || all.some((counts) => counts.unknown > 0));
   return (
     <p class="legend" aria-hidden="true">
-      {STATES.map(({ key, label }) => (
+      {parts.map(({ key, label }) => (
         <span key={key}>
           <i class={key} /> {label}
         </span>
@@ -81,23 +88,24 @@ export function useDark(): boolean {
   return isDark;
 }
 
-/** Polls an endpoint, and returns the latest response. Undefined until the first one arrives. */
+/** Polls an endpoint, and returns the latest response. Undefined until the first one arrives. The top of the page reports errors. */
 export function useAnswer<T>(path: string, pause_ms: number): T | undefined {
   const [answer, set] = useState<T>();
   useEffect(() => {
     let timer: number | undefined;
     let isWanted = true;
     const ask = async () => {
-      // The header reports a lost node.
-      const next = await get<T>(path).catch(() => undefined);
+      const next = await get<T>(path).catch((error: Error) => error);
       if (!isWanted) return;
-      if (next) set(next);
+      reportPoll(path, next instanceof Error ? next.message : undefined);
+      if (!(next instanceof Error)) set(next);
       timer = setTimeout(ask, pause_ms);
     };
     ask();
     return () => {
       isWanted = false;
       clearTimeout(timer);
+      reportPoll(path);
     };
   }, [path]);
   return answer;

@@ -1,15 +1,15 @@
 // Finds the SQL queries among the functions of jobs. The tasks of a stage have the label `QUERY :: NUMBER STEPS`.
 
-import type { Counts, Job } from "./api";
+import type { Job, TaskCounts } from "./api";
 
 export interface Query {
   job: string;
   /** The beginning of the query. */
   text: string;
   /** The stages in their order. */
-  stages: { name: string; counts: Counts }[];
+  stages: { name: string; counts: TaskCounts }[];
   /** The tasks of all stages. */
-  counts: Counts;
+  counts: TaskCounts;
 }
 
 const STAGE = /^(.+) :: (\d+ .*)$/;
@@ -30,7 +30,7 @@ export function queriesOf(id: string, job: Job): Query[] {
       continue;
     }
     query.stages.push({ name, counts });
-    for (const state of Object.keys(counts) as (keyof Counts)[]) query.counts[state] += counts[state];
+    for (const state of Object.keys(counts) as (keyof TaskCounts)[]) query.counts[state] += counts[state];
   }
   return [...queries.values()];
 }

@@ -4,10 +4,10 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 
-import { until } from "./browser.js";
+import { newPage, until } from "./browser.js";
 
 const PROGRAM = process.env.STARLING_PROGRAM;
 if (!PROGRAM) throw new Error("name the program of the nodes in STARLING_PROGRAM");
@@ -24,6 +24,15 @@ export async function startCluster(names, options = []) {
 
   const run = (...args) => startProcess(PROGRAM, args);
   const runPython = (...args) => startProcess(PYTHON, args);
+  /** Runs an example of the build that has the program. */
+  const runExample = (name, ...args) => startProcess(join(dirname(PROGRAM), "examples", name), args);
+
+  /** Starts a worker that does not vote, and waits until it has joined. */
+  async function addWorker(name) {
+    const running = run("--name", name, "--role", "worker", "--threads", "1", "--listen", "/ip4/127.0.0.1/tcp/0", "--spill-directory", home, "--join", nodes[0].addr, ...options);
+    await until(`${name} has joined`, async () => (await answer("status")).includes(name));
+    return running;
+  }
 
   /** The home directory of the process has the cluster's secret. */
   function startProcess(program, args) {
@@ -48,6 +57,15 @@ export async function startCluster(names, options = []) {
   /** Gives the page's browser the cookie of this node's dashboard. */
   async function signIn(page, node) {
     await page.request.post(`${node.url}/api/session`, { headers: { authorization: `Bearer ${token}` }, failOnStatusCode: true });
+  }
+
+  /** Opens a page of this node's dashboard, and waits until it is live. `settings` are those of `newPage`. */
+  async function open(context, node, path = "", settings = {}) {
+    const opened = await newPage(context, settings);
+    await signIn(opened.page, node);
+    await opened.page.goto(`${node.url}/#/${path}`);
+    await opened.page.locator(".status.live").waitFor();
+    return opened;
   }
 
   /** Waits until the cluster survives the loss of its leader, and returns that node. */
@@ -79,5 +97,5 @@ export async function startCluster(names, options = []) {
     await stop();
     throw new Error(processes.map(({ log }) => log).join("\n"), { cause: error });
   }
-  return { home, nodes, run, runPython, answer, get, signIn, leaderOnceAllVote, stop };
+  return { home, nodes, run, runPython, runExample, addWorker, answer, get, signIn, open, leaderOnceAllVote, stop };
 }

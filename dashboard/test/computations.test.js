@@ -13,7 +13,7 @@ test("a running computation has its line, a bar that advances, and its functions
   const { page, errors } = await open(context, "notebook");
   const row = rowOf(page, "In[9]:2");
   assert.match(await row.innerText(), /running for .*, about .* left, \d+ of 400 tasks done.*destripe\s+\d+ of 399 tasks, .*mean_agg\s+0 of 1 task$/s);
-  const width = async () => (await row.locator("> .progress .done").boundingBox()).width;
+  const width = async () => (await row.locator("> .progress .succeeded").boundingBox()).width;
   const first = await width();
   await until("the bar has grown", async () => (await width()) > first);
   assert.deepEqual(errors, []);
@@ -30,6 +30,7 @@ test("a failed computation is red, and its traceback stays text", async (context
   const { page } = await open(context, "notebook");
   const row = rowOf(page, "<b>analysis</b>.py:12");
   assert.match(await row.locator("pre").innerText(), /line 12, in <module>\n {2}File "sensors.py", line 31, in calibrate\nValueError: <img src=x> is no gain\nRaised in calibrate, on block .*, from <img src=y>.nc$/);
+  assert.match(await row.locator("pre").innerText(), /^Traceback.*line 29, in calibrate\nKeyError: '<i>gain<\/i>'\n\nThe above exception led to/s);
   assert.equal(await row.evaluate((row) => getComputedStyle(row).borderLeftColor), "rgb(198, 47, 29)");
   assert.equal(await page.locator("main img").count(), 0);
 });

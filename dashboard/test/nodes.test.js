@@ -28,33 +28,25 @@ async function overview(node) {
   return (await cluster.get(node, "/api/v1/overview")).json();
 }
 
-async function open(context, node, path = "") {
-  const opened = await newPage(context);
-  await cluster.signIn(opened.page, node);
-  await opened.page.goto(`${node.url}/#/${path}`);
-  await opened.page.locator(".status.live").waitFor();
-  return opened;
-}
-
 function sql(node, statements) {
   return cluster.run("sql", statements, "--table", `sales=${join(cluster.home, "sales.csv")}`, "--join", node.addr);
 }
 
 test("no page has an error", async (context) => {
-  const { page, errors } = await open(context, cluster.nodes[1]);
+  const { page, errors } = await cluster.open(context, cluster.nodes[1]);
   for (const path of PAGES) await show(page, path);
   await page.getByRole("heading", { name: "Logs" }).waitFor();
   assert.deepEqual(errors, []);
 });
 
 test("each node has a round trip", async (context) => {
-  const { page } = await open(context, cluster.nodes[1], "nodes");
+  const { page } = await cluster.open(context, cluster.nodes[1], "nodes");
   for (const name of NAMES) await page.getByRole("row", { name: new RegExp(`^${name} .* [\\d.]+ (µs|ms|s) `) }).waitFor();
 });
 
 test("the figures are those of the API and of the metrics", async (context) => {
   const [, node] = cluster.nodes;
-  const { page } = await open(context, node);
+  const { page } = await cluster.open(context, node);
   await page.locator(".figures dd", { hasText: "of 6" }).first().waitFor();
   const shown = Number(await page.locator(".figures dd").first().textContent());
   const workers = Object.values((await overview(node)).workers);
@@ -66,7 +58,7 @@ test("the figures are those of the API and of the metrics", async (context) => {
 
 test("a job is watched from its beginning to its end", async (context) => {
   const [, node] = cluster.nodes;
-  const { page, errors } = await open(context, node);
+  const { page, errors } = await cluster.open(context, node);
   await page.getByText("There is no job").waitFor();
   // The client stays connected until its output is read, because the output exceeds the pipe's buffer.
   const client = sql(node, `${QUERY}; SELECT repeat('x', 4000) FROM sales`);
@@ -78,7 +70,7 @@ test("a job is watched from its beginning to its end", async (context) => {
   await page.getByText(/^\d+ scan sales/).first().waitFor();
   await until("the page has the tasks that the API has", async () => {
     const [job] = Object.values((await overview(node)).jobs);
-    const done = Object.values(job.functions).reduce((sum, { memory, released }) => sum + memory + released, 0);
+    const done = Object.values(job.functions).reduce((sum, { succeeded }) => sum + succeeded, 0);
     return done > 0 && (await page.getByText(`100 % done: ${done} of ${done} task`).count()) === 1;
   });
   client.child.stdout.resume();
@@ -119,7 +111,7 @@ test("the page works under the path of a proxy, and its cookie stays there", asy
 test("the page goes on with its bars when the leader is killed", async (context) => {
   const { name: leader } = await cluster.leaderOnceAllVote();
   const node = cluster.nodes.find(({ name }) => name !== leader);
-  const { page, errors } = await open(context, node, "tasks");
+  const { page, errors } = await cluster.open(context, node, "tasks");
   const ask = () => sql(node, QUERY).ended;
   /** The bars of the worker on the node that serves the page. */
   const ownBars = async () => {

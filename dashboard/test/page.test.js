@@ -6,6 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 
+import { taskCounts } from "../mock/counts.js";
 import { report } from "../mock/report.js";
 import { start } from "../mock/server.js";
 import { hintAt, newPage, open, openFile, show, until } from "./browser.js";
@@ -16,7 +17,8 @@ for (const scenario of ["empty", "busy", "trouble", "leaderless"]) {
   test(`no page of the cluster "${scenario}" has an error`, async (context) => {
     const { page, errors } = await open(context, scenario);
     for (const path of PAGES) await show(page, path);
-    assert.deepEqual(errors, []);
+    // The browser logs the timeouts of a cluster without a leader.
+    assert.deepEqual(errors.filter((error) => scenario !== "leaderless" || !error.includes("status of 504")), []);
   });
 }
 
@@ -53,6 +55,7 @@ test("the entities are shown with their hosts, versions and problems", async (co
   assert.match(await page.getByRole("row", { name: "alpha" }).innerText(), /<i>cart<\/i>\s+alpha\s+1\s+256\s+12,000.*480,000\s+7\s+2/s);
   assert.match(await page.getByRole("row", { name: "beta" }).innerText(), /2, waits for the other nodes/);
   assert.match(await page.locator("main").innerText(), /3 messages are set aside.*is behind: gamma/s);
+  assert.match(await page.getByRole("row", { name: "report" }).innerText(), /report\s+<i>cart<\/i>\s+1,200/);
 });
 
 test("a job is watched from its beginning to its end", async (context) => {
@@ -184,10 +187,9 @@ test("names and logs are text", async (context) => {
 test("a query that runs is shown with its stages, and its job with its usage", async (context) => {
   const { node, page } = await open(context, "empty", { speed: 0 });
   await page.locator(".status.live").waitFor();
-  const counts = (some) => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0, ...some });
   const query = "SELECT a :: int FROM <b>t</b>";
-  const functions = { [`${query} :: 0 scan t`]: counts({ memory: 4 }), [`${query} :: 1 sort`]: counts({ processing: 2 }) };
-  const job = { name: "sql", has_client: true, weight: 3, threads: 1.5, run_us: 4e6, is_detached: false, data_sets: [], counts: counts({ memory: 4, processing: 2 }), functions };
+  const functions = { [`${query} :: 0 scan t`]: taskCounts({ memory: 4, succeeded: 4 }), [`${query} :: 1 sort`]: taskCounts({ processing: 2 }) };
+  const job = { name: "sql", has_client: true, weight: 3, threads: 1.5, run_us: 4e6, is_detached: false, data_sets: [], counts: taskCounts({ memory: 4, succeeded: 4, processing: 2 }), functions };
   node.tell((update) => (update.jobs = { set: { 7: job }, gone: [] }));
   assert.equal(await page.locator(".queries > li").textContent(), `${query}1 of 2 stages done0 scan t4 of 41 sort0 of 2`);
   assert.match(await page.locator(".usage").textContent(), /^1.5 of \d+ threads, weight 3, 4 s of task time, job 7$/);
@@ -196,9 +198,8 @@ test("a query that runs is shown with its stages, and its job with its usage", a
 test("a job shows its waits for a store, and which calls ran natively, with failures first", async (context) => {
   const { node, page } = await open(context, "empty", { speed: 0 });
   await page.locator(".status.live").waitFor();
-  const counts = (some) => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0, ...some });
-  const functions = { "mean_chunk (native)": counts({ memory: 1, waiting: 2 }), smooth: counts({ waiting: 1 }) };
-  const job = { name: "maps", has_client: true, weight: 1, threads: 1, run_us: 0, is_detached: false, data_sets: [], counts: counts({ memory: 1, waiting: 3 }), functions };
+  const functions = { "mean_chunk (native)": taskCounts({ memory: 1, succeeded: 1, waiting: 2 }), smooth: taskCounts({ waiting: 1 }) };
+  const job = { name: "maps", has_client: true, weight: 1, threads: 1, run_us: 0, is_detached: false, data_sets: [], counts: taskCounts({ memory: 1, succeeded: 1, waiting: 3 }), functions };
   node.tell((update) => (update.jobs = { set: { 7: job }, gone: [] }));
   await page.getByRole("link", { name: "maps" }).click();
   await page.getByText("30 of 40 calls ran natively").waitFor();
@@ -249,7 +250,7 @@ test("a wrong token is told", async (context) => {
   assert.match(await page.getByRole("alert").textContent(), /wrong/);
 });
 
-for (const token of ["4567", "0123)."]) {
+for (const token of ["4567", "0123).", "0123…"]) {
   test(`a link with the wrong token ${token} says so, and the right link then opens the page`, async (context) => {
     const { page } = await newPage(context);
     const node = await start("empty", { token: "0123" });
@@ -303,6 +304,37 @@ test("a report has memory, transfers and events, and asks nobody", async (contex
     assert.match(await page.locator("main").textContent(), text);
   }
   assert.deepEqual(errors, []);
+});
+
+test("events are grouped, unless their error codes differ", async (context) => {
+  const { node, page } = await open(context, "empty", { path: "events", speed: 0 });
+  await page.locator(".status.live").waitFor();
+  const apart = ["HTTP 403", "HTTP 503", "404 Client Error", "429 Client Error", "[Errno 2]", "[Errno 28]", "exit code 1", "exit code 137", "ORA-00942", "ORA-01017"];
+  const alike = ["line 7 of part-12.csv", "line 1500 of part-404.csv"];
+  const failure = (text, index) => ({ at_ms: node.state.at_ms, level: "error", text: `task load (7.${index}) on ${index % 2 ? "alpha" : "beta"} raised ${text}`, task: `7.${index}` });
+  node.tell((update) => update.events.push(...[...apart, ...alike].map(failure)));
+  await page.getByText("and 1 similar").click();
+  await page.getByText(alike[0]).waitFor();
+  assert.equal(await page.locator(".events .error").count(), apart.length + 1);
+});
+
+test("without a leader, the pages give no verdict and no estimate, and do not wait for their data", async (context) => {
+  const { page } = await open(context, "leaderless");
+  await page.locator(".status", { hasText: "no leader" }).waitFor();
+  for (const path of ["", "waiting", "actors", "entities"]) {
+    await show(page, path);
+    assert.doesNotMatch(await page.locator("main .stale").innerText(), /All is well|left|Loading/, path);
+  }
+});
+
+test("a request that fails is reported, and all is not well meanwhile", async (context) => {
+  const { page } = await open(context, "empty");
+  await page.getByText("All is well").waitFor();
+  await page.route("**/client-computations", (route) => route.fulfill({ status: 503, json: { error: "the topic cannot be read" } }));
+  await page.getByText("A part of this page is not up to date: the topic cannot be read.").waitFor();
+  assert.equal(await page.getByText("All is well").count(), 0);
+  await page.unrouteAll();
+  await page.getByText("All is well").waitFor();
 });
 
 test("the calls of a profile are reached by keys", async (context) => {

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 
-import { newPage, until } from "./browser.js";
+import { until } from "./browser.js";
 import { PYTHON, startCluster } from "./cluster.js";
 
 const NAMES = ["alpha", "beta", "gamma"];
@@ -17,9 +17,7 @@ test("a computation is watched across a failover, and a failed one outlasts its 
   context.after(() => cluster.stop());
   const leader = await cluster.leaderOnceAllVote();
   const node = cluster.nodes.find((node) => node !== leader);
-  const { page } = await newPage(context);
-  await cluster.signIn(page, node);
-  await page.goto(node.url);
+  const { page } = await cluster.open(context, node);
   await page.getByText("All is well").waitFor();
 
   const gate = join(cluster.home, "gate");

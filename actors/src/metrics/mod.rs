@@ -10,6 +10,15 @@ pub use self::entities::{entity_metrics, name_of};
 #[cfg(feature = "entities")]
 pub(crate) use self::entity_queues::{backlog_metrics, node_metrics};
 
+/// A change feed of entities. The dashboard has this type with or without the feature `entities`.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct FeedLag {
+    pub type_name: String,
+    pub name: String,
+    /// The number of entities whose changes the feed's consumer has not acknowledged.
+    pub pending: u64,
+}
+
 /// The output buffer. Writing to a string cannot fail.
 #[derive(Default)]
 pub struct MetricsWriter(String);

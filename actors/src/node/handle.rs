@@ -300,4 +300,8 @@ impl NodeHandle {
     pub async fn entity_backlog_metrics(&self) -> String {
         String::new()
     }
+
+    pub async fn entity_feeds(&self) -> Vec<crate::metrics::FeedLag> {
+        Vec::new()
+    }
 }

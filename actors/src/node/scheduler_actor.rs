@@ -132,6 +132,7 @@ struct RejectedEntry {
 
 struct WorkerLink {
     node: NodeId,
+    name: String,
     outbox: Outbox<WorkerOrder>,
     /// Messages that are about to go into the outbox. Empty between inputs.
     unsent: Vec<WorkerOrder>,
@@ -251,20 +252,20 @@ impl SchedulerActor {
 
     fn remove_worker(&mut self, worker: WorkerId, reason: &'static str, is_silent: bool) {
         if let Some(link) = self.workers.remove(&worker) {
-            self.log_lost_worker(worker, link.node, reason);
+            self.log_lost_worker(worker, link.node, link.name, reason);
             link.outbox.close();
             let blames_tasks = !self.bursts.continues_burst(Instant::now(), is_silent);
             self.event(Input::WorkerLost { worker, blames_tasks });
         }
     }
 
-    fn log_lost_worker(&self, worker: WorkerId, node: NodeId, reason: &'static str) {
+    fn log_lost_worker(&self, worker: WorkerId, node: NodeId, name: String, reason: &'static str) {
         let Some(mesh) = self.leader_state.as_ref().map(|leader_state| leader_state.mesh.clone()) else { return };
         self.runtime.spawn(async move {
             if lost_peers::turns_out_failed(&mesh, node).await {
-                tracing::warn!(worker = worker.number(), %node, reason, "worker lost");
+                tracing::warn!(worker = worker.number(), %node, %name, reason, "worker lost");
             } else {
-                tracing::info!(worker = worker.number(), %node, reason, "worker lost");
+                tracing::info!(worker = worker.number(), %node, %name, reason, "worker lost");
             }
         });
     }
@@ -465,7 +466,10 @@ impl NodeActor for SchedulerActor {
                 }
                 self.next_worker += 1;
                 tracing::info!(worker = worker.number(), node = %info.node, name = %info.name, nthreads = info.nthreads, "worker joined");
-                self.workers.insert(worker, WorkerLink { node: info.node, outbox, unsent: Vec::new() });
+                self.workers.insert(
+                    worker,
+                    WorkerLink { node: info.node, name: info.name.clone(), outbox, unsent: Vec::new() },
+                );
                 if let Some(build) = build {
                     self.event(Input::WorkerBuild { worker, build: build.into() });
                 }

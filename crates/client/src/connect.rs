@@ -247,9 +247,9 @@ impl JobLink {
 
     /// Serves both directions of a link until it is closed. Returns the reason, or `None` if the client is gone.
     async fn serve(&self, scheduler_link: SchedulerLink) -> Option<String> {
-        let SchedulerLink { peer, term, tx, mut messages, .. } = scheduler_link;
+        let SchedulerLink { peer, protocol, term, tx, mut messages } = scheduler_link;
         let sender = tx.clone();
-        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term);
+        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term, protocol);
         let sending = spawn(fail_on_panic(Weak::clone(&self.client), sending.boxed()));
         let reading = async {
             loop {

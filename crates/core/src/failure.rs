@@ -84,6 +84,10 @@ const DATA_BYTES_MAX: usize = 17 * 1024;
 const SOURCES_MAX: usize = 16;
 /// The `data` of a [`FailureCause::Raised`] that stands for the end of a process.
 const PROCESS_ENDED: &[u8] = &[5];
+/// The markers of the trailers that may follow the traceback in the `data` of a Python exception, the last one first.
+/// `python/starling/_protocol/error_format.py` writes them.
+const LATER_TRAILERS: [u8; 4] = *b"KFDW";
+const TRACEBACK_TRAILER: u8 = b'T';
 
 impl FailureCause {
     /// The failure of a task whose process died while the worker kept running. The scheduler counts it like a lost
@@ -95,6 +99,18 @@ impl FailureCause {
     /// True for the failure of [`FailureCause::process_ended`].
     pub fn is_process_ended(&self) -> bool {
         matches!(self, FailureCause::Raised { data, .. } if data == PROCESS_ENDED)
+    }
+
+    /// The traceback of a Python exception and its causes, without source text. A worker of release 0.5.0 sends none.
+    #[doc(hidden)]
+    pub fn traceback(&self) -> Option<&str> {
+        let FailureCause::Raised { data, .. } = self else { return None };
+        let mut rest = &data[..];
+        for marker in LATER_TRAILERS {
+            rest = split_trailer(rest, marker).map_or(rest, |(before, _)| before);
+        }
+        let (_, traceback) = split_trailer(rest, TRACEBACK_TRAILER)?;
+        str::from_utf8(traceback).ok()
     }
 
     /// Truncates long strings and the source chain. A failure is sent to every client that waits for a dependent of the
@@ -125,6 +141,12 @@ impl FailureCause {
         }
         self
     }
+}
+
+/// Splits data into what precedes its trailer, and the trailer's body. A trailer ends with its length and its marker.
+fn split_trailer(data: &[u8], marker: u8) -> Option<(&[u8], &[u8])> {
+    let (rest, length) = data.strip_suffix(&[marker])?.split_last_chunk()?;
+    rest.split_at_checked(rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?)
 }
 
 fn shorten(text: &mut String) {
@@ -178,6 +200,14 @@ impl std::error::Error for TaskFailure {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_traceback_is_found_before_the_other_trailers() {
+        let raised = |data| FailureCause::Raised { message: String::new(), data: Bytes::from_static(data) };
+        assert_eq!(raised(b"\x01pickle.calls\x05\0\0\0Tbeta\x04\0\0\0Wk\x01\0\0\0K").traceback(), Some("calls"));
+        assert_eq!(raised(b"\x01pickle.beta\x04\0\0\0W").traceback(), None);
+        assert_eq!(raised(b"calls\xff\0\0\0T").traceback(), None);
+    }
 
     #[test]
     fn long_strings_are_truncated_at_character_boundaries() {

@@ -12,7 +12,8 @@
 //! - [`wire`]: the base messages between client, scheduler and worker, and the protocol version; [`protocol`]: the
 //!   envelopes that carry them and the later messages.
 //! - [`failure`]: task errors; [`explain`]: why a task is not running.
-//! - [`task_state`]: the states of a task; [`task_stream`]: completed tasks, with worker and time.
+//! - [`task_state`]: the states of a task; [`outcomes`]: how tasks have ended; [`task_stream`]: completed tasks, with
+//!   worker and time.
 //! - [`ledger`]: the replicated state that survives a failover; [`election`]: the choice of voters and leader.
 //! - [`coordination`]: locks, semaphores, events, queues, variables, barriers, metadata, topics.
 //! - [`scheduler`], [`worker`]: the state machines; [`registry`]: gossiped output locations; [`directory`]: actor
@@ -37,6 +38,7 @@ pub mod ids;
 pub mod label;
 pub mod ledger;
 pub mod order;
+pub mod outcomes;
 pub mod protocol;
 pub mod query;
 pub mod record;

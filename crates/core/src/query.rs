@@ -4,9 +4,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{JobId, TaskId, WorkerId};
+use crate::ids::{JobId, TaskId, Term, Time, WorkerId};
+use crate::outcomes::Outcomes;
+use crate::protocol::V16;
 use crate::task_state::TaskState;
-use crate::wire::{WorkerInfo, WorkerStatus};
+use crate::wire::{JobSummary, WorkerInfo, WorkerStatus};
 
 /// The maximum number of tasks or workers in one [`Report`].
 pub const REPORT_MAX: usize = 64 * 1024;
@@ -64,6 +66,22 @@ pub enum Query {
         /// The maximum number of tasks that are listed one by one. Those of a larger job are grouped by function.
         tasks_max: u32,
     },
+    /// Asks for the jobs, with the outcomes of their tasks. Answered by [`Report::JobOutcomes`]. Since protocol 16.
+    JobOutcomes,
+    /// As [`Query::Progress`] for all jobs, with outcomes. Answered by [`Report::FunctionOutcomes`]. Since protocol 16.
+    FunctionOutcomes,
+    /// Asks for the latest failures of tasks. Answered by [`Report::Failures`]. Since protocol 16.
+    Failures {
+        /// The number of the first failure that is wanted.
+        since: u64,
+    },
+}
+
+impl Query {
+    /// True if a scheduler of this protocol can decode the query.
+    pub fn is_in_protocol(&self, protocol: u32) -> bool {
+        protocol >= V16 || !matches!(self, Query::JobOutcomes | Query::FunctionOutcomes | Query::Failures { .. })
+    }
 }
 
 /// The answer to a [`Query`].
@@ -96,6 +114,38 @@ pub enum Report {
     Progress(Vec<FunctionProgress>),
     /// The graph of a job; without tasks if there is no such job.
     Graph(JobGraph),
+    /// The jobs, ordered by id.
+    JobOutcomes(Vec<(JobSummary, Outcomes)>),
+    /// The functions of each job, ordered by job and name.
+    FunctionOutcomes(Vec<(FunctionProgress, Outcomes)>),
+    /// The latest failures.
+    Failures(FailurePage),
+}
+
+/// The latest failures of tasks. They are numbered in the order in which they have occurred.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailurePage {
+    /// The scheduler's term. A scheduler of another term restarts the count.
+    pub term: Term,
+    /// The scheduler's time when it sent the page.
+    pub now: Time,
+    /// The number that the next failure will have.
+    pub end: u64,
+    /// The requested failures that the scheduler still has, oldest first.
+    pub failures: Vec<RecentFailure>,
+}
+
+/// A task that has failed itself, and not because of an input or a cancellation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecentFailure {
+    /// The task.
+    pub task: TaskId,
+    /// The time of the failure, by the scheduler's clock.
+    pub at: Time,
+    /// The message, which names the worker. It is truncated if it is long.
+    pub message: String,
+    /// The traceback, if a Python function has raised an exception.
+    pub traceback: Option<String>,
 }
 
 /// The number of tasks of one function in one job, by state.

@@ -78,7 +78,7 @@ pub(crate) async fn query_rows(source: &dyn DashboardSource) -> Result<Vec<Actor
 fn merge(listed: Vec<ActorStatus>, hosts: Vec<HostMetrics>) -> Vec<ActorRow> {
     let mut rows = BTreeMap::new();
     for ActorStatus { name, type_name, node, node_name, state, restarts, problem } in listed {
-        let key = (name.clone(), false, type_name.clone(), node);
+        let key = (name.clone(), None, node);
         let node = node.map(|node| (node, node_name.unwrap_or_default()));
         let state = Some(state);
         rows.insert(key, ActorRow { name, type_name, is_group: false, node, state, restarts, problem, load: None });
@@ -86,11 +86,13 @@ fn merge(listed: Vec<ActorStatus>, hosts: Vec<HostMetrics>) -> Vec<ActorRow> {
     for host in hosts {
         for ActorMetrics { name, is_group_member, type_name, mailbox_depth, handled, handling_times, .. } in host.actors
         {
-            let key = (name.clone(), is_group_member, type_name.clone(), Some(host.node));
+            let key = (name.clone(), is_group_member.then(|| type_name.clone()), Some(host.node));
             let row = rows.entry(key).or_insert_with(|| {
                 let node = Some((host.node, host.name.clone()));
-                ActorRow { name, type_name, is_group: is_group_member, node, ..ActorRow::default() }
+                ActorRow { name, is_group: is_group_member, node, ..ActorRow::default() }
             });
+            // The leader lists a Python actor under the type of its proxy. Only the host knows the class.
+            row.type_name = type_name;
             row.load.get_or_insert_default().add(mailbox_depth, handled, &handling_times);
         }
     }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use starling_actors::NodeStatus;
-use starling_actors::metrics::name_of;
+use starling_actors::metrics::{FeedLag, name_of};
 use starling_core::ids::NodeId;
 use starling_core::protocol::{EntityLoad, EntityOverview};
 
@@ -15,6 +15,7 @@ pub(crate) struct EntitiesView {
     table_bytes: u64,
     log_bytes: u64,
     lagging: Vec<String>,
+    feeds: Vec<FeedLag>,
 }
 
 /// One type on one node.
@@ -27,7 +28,7 @@ struct HostView {
     load: Option<EntityLoad>,
 }
 
-pub(crate) fn view(overview: &EntityOverview, status: &NodeStatus) -> EntitiesView {
+pub(crate) fn view(overview: &EntityOverview, feeds: Vec<FeedLag>, status: &NodeStatus) -> EntitiesView {
     let name = |node: NodeId| name_of(status, node).map_or_else(|| node.to_string(), str::to_owned);
     let hosts = overview.types.iter().flat_map(|entity_type| {
         entity_type.hosts.iter().map(|host| HostView {
@@ -45,5 +46,6 @@ pub(crate) fn view(overview: &EntityOverview, status: &NodeStatus) -> EntitiesVi
         table_bytes: overview.table_bytes,
         log_bytes: overview.log_bytes,
         lagging: overview.lagging.iter().copied().map(name).collect(),
+        feeds,
     }
 }

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! - `source`: the trait for querying the cluster, which tests implement without one.
-//! - `watcher`: polls twice a second while there are viewers, and broadcasts changes. It derives bars, rates and events
-//!   with the modules of `starling-page`, which performance reports use too.
+//! - `watcher`: records joins and losses, polls twice a second while there are viewers, and broadcasts changes. It
+//!   derives bars, rates and events with the modules of `starling-page`, which performance reports use too.
 //! - [`api`]: the response types, which `openapi.json` describes. They and the page are in the crate
 //!   `starling-page`. `metrics` formats the data for Prometheus.
 //! - `actors`: the metrics of actors, for the API and for Prometheus.

@@ -25,7 +25,7 @@ pub(crate) fn text(overview: &Overview) -> String {
     out.family("starling_scheduler_tasks", "gauge", "The number of tasks by state");
     let mut sums = [0; 7];
     for job in overview.jobs.values() {
-        sums.iter_mut().zip(by_state(&job.counts)).for_each(|(sum, (_, count))| *sum += count);
+        sums.iter_mut().zip(by_state(&job.counts.states)).for_each(|(sum, (_, count))| *sum += count);
     }
     for (sum, (state, _)) in sums.into_iter().zip(by_state(&Counts::default())) {
         out.value("starling_scheduler_tasks", &[("state", state)], sum);
@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn the_tasks_of_all_jobs_are_added_up() {
-        let job = JobView { counts: Counts { queued: 2, ..Counts::default() }, ..JobView::default() };
+        let mut job = JobView::default();
+        job.counts.states.queued = 2;
         let text = text(&Overview { jobs: [(1, job.clone()), (2, job)].into(), ..Overview::default() });
         assert!(text.contains("starling_scheduler_tasks{state=\"queued\"} 4\n"), "{text}");
     }

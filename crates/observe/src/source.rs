@@ -8,18 +8,21 @@ use std::time::Duration;
 use async_trait::async_trait;
 use parking_lot::RwLock;
 use starling_actors::coordination::{CoordinationError, LoggedEvent};
+use starling_actors::metrics::FeedLag;
 use starling_actors::{
     ActorState, ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile,
-    ProfileError, SchedulerInfo, Scope, WorkerVitals,
+    ProfileError, Scope, WorkerVitals,
 };
 use starling_core::explain::Explanation;
 use starling_core::ids::{JobId, NodeId, TaskId};
+use starling_core::outcomes::Outcomes;
 use starling_core::protocol::{EntityOverview, ExchangeStats};
-use starling_core::query::{FunctionProgress, JobGraph, NbytesOf};
+use starling_core::query::{FailurePage, FunctionProgress, JobGraph, NbytesOf, WorkerReport};
 use starling_core::scaling::{Demand, TARGET_DURATION};
 use starling_core::share::JobShare;
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::StreamPage;
+use starling_core::wire::JobSummary;
 use starling_runtime::task::ClientError;
 
 use crate::actor_series::HostSeries;
@@ -71,13 +74,16 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     fn unsafe_to_stop(&self) -> Option<String>;
     /// Describes the failures that a cluster with this status would not survive, in sentences.
     fn losses(&self, status: &NodeStatus) -> Vec<String>;
-    async fn info(&self) -> Result<SchedulerInfo, SourceError>;
+    async fn workers(&self) -> Result<Vec<WorkerReport>, SourceError>;
+    async fn jobs(&self) -> Result<Vec<(JobSummary, Outcomes)>, SourceError>;
+    /// The latest failures of tasks, from number `since` on. `None` if the leader runs release 0.5.0.
+    async fn failures(&self, since: u64) -> Result<Option<FailurePage>, SourceError>;
     async fn demand(&self) -> Result<Demand, SourceError>;
     async fn shares(&self) -> Result<Vec<JobShare>, SourceError>;
     async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError>;
     /// The last events of a topic, at most `count`, oldest first.
     async fn last_events(&self, topic: &str, count: u64) -> Result<Vec<LoggedEvent>, SourceError>;
-    async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError>;
+    async fn progress(&self) -> Result<Vec<(FunctionProgress, Outcomes)>, SourceError>;
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError>;
     /// The outputs of each worker, with their sizes.
     async fn has_what(&self) -> Result<HasWhat, SourceError>;
@@ -101,6 +107,8 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     async fn actor_counts(&self) -> Result<Option<Vec<(ActorState, u64)>>, SourceError>;
     /// `None` if the cluster has no entities.
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError>;
+    /// The change feeds of entities. Empty if the leader does not report them.
+    async fn entity_feeds(&self) -> Vec<FeedLag>;
     /// The Prometheus metrics of the entities' backlog. Empty if the leader does not report it.
     async fn entity_backlog_metrics(&self) -> String;
     /// The Prometheus metrics of entities that this node measures itself. Does not need a leader.
@@ -173,8 +181,16 @@ impl DashboardSource for ClusterSource {
         (self.losses)(status)
     }
 
-    async fn info(&self) -> Result<SchedulerInfo, SourceError> {
-        Ok(self.cluster().await?.scheduler_info().await?)
+    async fn workers(&self) -> Result<Vec<WorkerReport>, SourceError> {
+        Ok(self.cluster().await?.worker_reports().await?)
+    }
+
+    async fn jobs(&self) -> Result<Vec<(JobSummary, Outcomes)>, SourceError> {
+        Ok(self.cluster().await?.job_outcomes().await?)
+    }
+
+    async fn failures(&self, since: u64) -> Result<Option<FailurePage>, SourceError> {
+        Ok(self.cluster().await?.recent_failures(since).await?)
     }
 
     async fn demand(&self) -> Result<Demand, SourceError> {
@@ -201,8 +217,8 @@ impl DashboardSource for ClusterSource {
         Ok(events)
     }
 
-    async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {
-        Ok(self.cluster().await?.progress(Scope::All).await?)
+    async fn progress(&self) -> Result<Vec<(FunctionProgress, Outcomes)>, SourceError> {
+        Ok(self.cluster().await?.function_outcomes().await?)
     }
 
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError> {
@@ -258,6 +274,13 @@ impl DashboardSource for ClusterSource {
 
     async fn entities(&self) -> Result<Option<EntityOverview>, SourceError> {
         Ok(self.cluster().await?.entity_overview().await)
+    }
+
+    async fn entity_feeds(&self) -> Vec<FeedLag> {
+        match &self.handle {
+            ClusterHandle::Node(node) => node.entity_feeds().await,
+            ClusterHandle::Client(..) => Vec::new(),
+        }
     }
 
     async fn entity_backlog_metrics(&self) -> String {

@@ -7,14 +7,15 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use starling_actors::coordination::LoggedEvent;
+use starling_actors::metrics::FeedLag;
 use starling_actors::{
-    ActorState, ActorStatus, LogLine, MemberStatus, NodeLog, NodeStatus, Profile, ProfileStack, SchedulerInfo,
-    WorkerVitals,
+    ActorState, ActorStatus, LogLine, MemberStatus, NodeLog, NodeStatus, Profile, ProfileStack, WorkerVitals,
 };
 use starling_core::explain::{Explanation, Why};
 use starling_core::ids::{Attempt, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
+use starling_core::outcomes::Outcomes;
 use starling_core::protocol::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview, ExchangeStats};
-use starling_core::query::{FunctionProgress, GraphNode, JobGraph, NbytesOf, WorkerReport};
+use starling_core::query::{FailurePage, FunctionProgress, GraphNode, JobGraph, NbytesOf, RecentFailure, WorkerReport};
 use starling_core::scaling::{Demand, WorkerLoad};
 use starling_core::share::JobShare;
 use starling_core::task_state::TaskState;
@@ -37,6 +38,7 @@ struct FakeCluster {
 }
 
 const NODE: NodeId = NodeId([7; 32]);
+const OUTCOMES: Outcomes = Outcomes { succeeded: 3, failed: 1, cancelled: 2, never_ran: 0, unknown: 0 };
 
 fn task() -> TaskId {
     TaskId::new(JobId(7), 12)
@@ -45,8 +47,11 @@ fn task() -> TaskId {
 fn failed_computation() -> Value {
     let function = json!({"name": "count", "tasks": 3, "finished_tasks": 1, "seconds": 0.5});
     let frame = json!({"file": "analysis.py", "line": 4, "function": "count"});
-    let error =
-        json!({"type": "OSError", "message": "no such file", "note": "Raised on partition 2", "traceback": [frame]});
+    let cause = json!({"type": "KeyError", "message": "'day'", "note": null, "traceback": [frame], "cause": null});
+    let error = json!({
+        "type": "OSError", "message": "no such file", "note": "Raised on partition 2", "traceback": [frame],
+        "cause": cause
+    });
     json!({
         "number": 1, "job": 7, "name": "analysis.py:12", "kind": "compute", "started_ms": 1, "seconds": 1.5,
         "outcome": "failed", "tasks": 3, "finished_tasks": 1, "failed_tasks": 1, "is_exact": true,
@@ -85,7 +90,7 @@ impl DashboardSource for FakeCluster {
         vec!["alpha is the only worker".to_owned()]
     }
 
-    async fn info(&self) -> Result<SchedulerInfo, SourceError> {
+    async fn workers(&self) -> Result<Vec<WorkerReport>, SourceError> {
         let info = WorkerInfo { node: NODE, name: "alpha".to_owned(), nthreads: 2, ..WorkerInfo::default() };
         let worker = WorkerReport {
             worker: WorkerId(1),
@@ -97,8 +102,19 @@ impl DashboardSource for FakeCluster {
             nbytes: 0,
             occupancy_us: 10,
         };
+        Ok(vec![worker])
+    }
+
+    async fn jobs(&self) -> Result<Vec<(JobSummary, Outcomes)>, SourceError> {
         let job = JobSummary { job: JobId(7), processing: 1, erred: 1, ..JobSummary::default() };
-        Ok(SchedulerInfo { workers: vec![worker], jobs: vec![job] })
+        Ok(vec![(job, OUTCOMES)])
+    }
+
+    async fn failures(&self, since: u64) -> Result<Option<FailurePage>, SourceError> {
+        let (message, traceback) = ("no such file".to_owned(), Some("Traceback".to_owned()));
+        let failure = RecentFailure { task: task(), at: Time(1_000), message, traceback };
+        let failures = Vec::from_iter((since == 0).then_some(failure));
+        Ok(Some(FailurePage { term: Term(3), now: Time(2_000), end: 1, failures }))
     }
 
     async fn demand(&self) -> Result<Demand, SourceError> {
@@ -130,9 +146,9 @@ impl DashboardSource for FakeCluster {
         Ok((1..).zip(messages).map(event).collect())
     }
 
-    async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {
+    async fn progress(&self) -> Result<Vec<(FunctionProgress, Outcomes)>, SourceError> {
         let states = vec![(TaskState::Processing, 1), (TaskState::Erred, 1)];
-        Ok(vec![FunctionProgress { job: JobId(7), name: "count".to_owned(), states, forgotten: 5 }])
+        Ok(vec![(FunctionProgress { job: JobId(7), name: "count".to_owned(), states, forgotten: 5 }, OUTCOMES)])
     }
 
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError> {
@@ -226,6 +242,10 @@ impl DashboardSource for FakeCluster {
         (cart.name, cart.version, cart.hosts) = ("cart".to_owned(), 1, vec![host, EntityHost::default()]);
         (overview.types, overview.dead_letters, overview.lagging) = (vec![cart], 3, vec![NODE]);
         Ok(Some(overview))
+    }
+
+    async fn entity_feeds(&self) -> Vec<FeedLag> {
+        vec![FeedLag { type_name: "cart".to_owned(), name: "report".to_owned(), pending: 4 }]
     }
 
     async fn entity_backlog_metrics(&self) -> String {
@@ -379,6 +399,7 @@ async fn a_failure_comes_with_its_task() {
     let update = next_message(&mut lines, "update").await;
     let event = update["events"].as_array().unwrap().iter().find(|event| event["level"] == "error").unwrap();
     assert_eq!((&event["text"], &event["task"]), (&Value::from("no such file"), &Value::from("7.12")));
+    assert_eq!(event["traceback"], "Traceback");
 }
 
 #[tokio::test]

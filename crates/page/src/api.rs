@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use starling_core::ids::TaskId;
+pub use starling_core::outcomes::Outcomes;
 use starling_core::protocol::ExchangeStats;
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::{TaskOutcome, TaskRecord};
@@ -128,6 +129,8 @@ pub struct ClusterView {
     pub nodes: Vec<NodeView>,
     /// Problems of the voters, and the reason why the scheduler does not answer.
     pub problems: Vec<String>,
+    /// True if the workers and jobs are those of an earlier poll, because no scheduler has answered.
+    pub is_stale: bool,
     /// The failures that the cluster would not survive.
     pub losses: Vec<String>,
 }
@@ -286,7 +289,7 @@ pub struct Counts {
     pub processing: u64,
     /// Tasks whose output is kept.
     pub memory: u64,
-    /// Tasks that have failed.
+    /// Tasks that have failed or were cancelled, and their dependents.
     pub erred: u64,
     /// Tasks whose output is no longer needed.
     pub released: u64,
@@ -320,6 +323,17 @@ impl Counts {
     }
 }
 
+/// The tasks of a job or of one of its functions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct TaskCounts {
+    /// The tasks by their current state.
+    #[serde(flatten)]
+    pub states: Counts,
+    /// The tasks that have ended, by their outcome.
+    #[serde(flatten)]
+    pub outcomes: Outcomes,
+}
+
 /// A job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct JobView {
@@ -338,9 +352,9 @@ pub struct JobView {
     /// The run time of the job's tasks that have finished under the current leader.
     pub run_us: u64,
     /// The job's tasks.
-    pub counts: Counts,
+    pub counts: TaskCounts,
     /// The tasks of each function, by the function's name.
-    pub functions: BTreeMap<String, Counts>,
+    pub functions: BTreeMap<String, TaskCounts>,
 }
 
 /// A function, with its recorded tasks.
@@ -423,6 +437,9 @@ pub struct EventView {
     /// The task that it is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
+    /// The traceback of a Python task that has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traceback: Option<String>,
 }
 
 /// Bars of the task stream.
@@ -486,6 +503,9 @@ pub struct ExplanationView {
     pub name: String,
     /// A human-readable explanation of the state.
     pub text: String,
+    /// The traceback of a Python task that has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traceback: Option<String>,
 }
 
 /// Some of the tasks in a state.

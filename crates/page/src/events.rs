@@ -3,31 +3,42 @@
 //! The dashboard compares two states of the cluster. A report has only the workers' vitals, in which
 //! [`RecordedVitals`](crate::vitals::RecordedVitals) finds the events.
 
+use std::collections::BTreeSet;
+
 use starling_core::ids::TaskId;
 
-use crate::api::{EventView, Level, NodeView, Overview};
+use crate::api::{ClusterView, EventView, Level, Overview};
 
-/// The events that describe the difference between two states, timestamped with the later one.
-pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
-    let mut events = EventList { at_ms: new.at_ms, views: Vec::new() };
-    let (old_cluster, new_cluster) = (&old.cluster, &new.cluster);
-    if old_cluster.leader != new_cluster.leader {
-        match &new_cluster.leader {
-            Some(leader) => events.add(Level::Info, format!("{leader} leads, in term {}", new_cluster.term)),
+/// The events that describe the changes of a cluster's nodes and leader.
+pub fn between_clusters(old: &ClusterView, new: &ClusterView, at_ms: u64) -> Vec<EventView> {
+    let mut events = EventList { at_ms, views: Vec::new() };
+    if old.leader != new.leader {
+        match &new.leader {
+            Some(leader) => events.add(Level::Info, format!("{leader} leads, in term {}", new.term)),
             None => events.add(Level::Error, "nobody leads: tasks wait until the voters elect a leader".to_owned()),
         }
     }
-    for problem in new_cluster.problems.iter().filter(|problem| !old_cluster.problems.contains(problem)) {
+    for problem in new.problems.iter().filter(|problem| !old.problems.contains(problem)) {
         events.add(Level::Warning, problem.clone());
     }
-    let is_up_in =
-        |nodes: &[NodeView], node: &NodeView| nodes.iter().any(|other| other.node == node.node && other.is_up);
-    for node in new_cluster.nodes.iter().filter(|node| node.is_up && !is_up_in(&old_cluster.nodes, node)) {
-        events.add(Level::Info, format!("node {} is up", node.name));
+    let (were_up, are_up) = (nodes_up(old), nodes_up(new));
+    for (name, _) in were_up.difference(&are_up) {
+        events.add(Level::Warning, format!("node {name} is down or has left"));
     }
-    for node in old_cluster.nodes.iter().filter(|node| node.is_up && !is_up_in(&new_cluster.nodes, node)) {
-        events.add(Level::Warning, format!("node {} is down or has left", node.name));
+    for (name, _) in are_up.difference(&were_up) {
+        events.add(Level::Info, format!("node {name} is up"));
     }
+    events.views
+}
+
+/// The name and the id of each node that is up.
+fn nodes_up(cluster: &ClusterView) -> BTreeSet<(&str, &str)> {
+    cluster.nodes.iter().filter(|node| node.is_up).map(|node| (node.name.as_str(), node.node.as_str())).collect()
+}
+
+/// The events that describe the changes of workers and jobs, timestamped with the later state.
+pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
+    let mut events = EventList { at_ms: new.at_ms, views: Vec::new() };
     for (id, worker) in &new.workers {
         let was_paused = old.workers.get(id).is_some_and(|worker| worker.is_paused);
         match (was_paused, worker.is_paused) {
@@ -47,7 +58,7 @@ pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
 
 /// A task failure event. It includes the task's id, so that the page can request details.
 pub fn task_failure(at_ms: u64, message: String, task: Option<TaskId>) -> EventView {
-    EventView { at_ms, level: Level::Error, text: message, task: task.map(|task| task.to_string()) }
+    EventView { at_ms, level: Level::Error, text: message, task: task.map(|task| task.to_string()), traceback: None }
 }
 
 /// A change in a worker's state.
@@ -72,7 +83,7 @@ impl WorkerEvent {
             WorkerEvent::Paused => (Level::Warning, "pauses, because its memory is low"),
             WorkerEvent::Resumed => (Level::Info, "resumes"),
         };
-        EventView { at_ms, level, text: format!("worker {name} {description}"), task: None }
+        EventView { at_ms, level, text: format!("worker {name} {description}"), task: None, traceback: None }
     }
 }
 
@@ -87,32 +98,34 @@ struct EventList {
 
 impl EventList {
     fn add(&mut self, level: Level, text: String) {
-        self.views.push(EventView { at_ms: self.at_ms, level, text, task: None });
+        self.views.push(EventView { at_ms: self.at_ms, level, text, task: None, traceback: None });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{ClusterView, WorkerView};
+    use crate::api::WorkerView;
 
-    fn led_by(leader: Option<&str>) -> Overview {
-        let cluster = ClusterView { leader: leader.map(str::to_owned), term: 7, ..ClusterView::default() };
-        Overview { cluster, ..Overview::default() }
+    fn led_by(leader: Option<&str>) -> ClusterView {
+        ClusterView { leader: leader.map(str::to_owned), term: 7, ..ClusterView::default() }
     }
 
-    fn texts(old: &Overview, new: &Overview) -> Vec<String> {
-        between(old, new).into_iter().map(|event| event.text).collect()
+    fn texts(events: Vec<EventView>) -> Vec<String> {
+        events.into_iter().map(|event| event.text).collect()
     }
 
     #[test]
     fn a_new_leader_is_reported() {
-        assert_eq!(texts(&led_by(Some("alpha")), &led_by(Some("beta"))), ["beta leads, in term 7"]);
+        assert_eq!(
+            texts(between_clusters(&led_by(Some("alpha")), &led_by(Some("beta")), 0)),
+            ["beta leads, in term 7"]
+        );
     }
 
     #[test]
     fn a_cluster_without_a_leader_is_an_error() {
-        assert_eq!(between(&led_by(Some("alpha")), &led_by(None))[0].level, Level::Error);
+        assert_eq!(between_clusters(&led_by(Some("alpha")), &led_by(None), 0)[0].level, Level::Error);
     }
 
     #[test]
@@ -121,11 +134,11 @@ mod tests {
             let worker = WorkerView { name: "beta".to_owned(), is_paused, ..WorkerView::default() };
             Overview { workers: [(1, worker)].into(), ..Overview::default() }
         };
-        assert_eq!(texts(&with(false), &with(true)), ["worker beta pauses, because its memory is low"]);
+        assert_eq!(texts(between(&with(false), &with(true))), ["worker beta pauses, because its memory is low"]);
     }
 
     #[test]
     fn an_unchanged_state_has_no_events() {
-        assert_eq!(between(&led_by(Some("alpha")), &led_by(Some("alpha"))), []);
+        assert_eq!(between_clusters(&led_by(Some("alpha")), &led_by(Some("alpha")), 0), []);
     }
 }

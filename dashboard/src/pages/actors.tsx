@@ -1,8 +1,9 @@
 import type { Actor } from "../api";
 import { count, duration, shortName } from "../format";
-import { Card, useAnswer } from "../parts";
+import { Card, Loading, useAnswer } from "../parts";
 import { Rows } from "../rows";
 
+const ACTORS_PATH = "api/v1/actor-metrics";
 /** The polling interval. */
 const ACTORS_MS = 2_000;
 /** The number of waiting actors whose problems are spelled out above the table. */
@@ -13,7 +14,7 @@ const DEEP_MAILBOX = 1_024;
 const BOUND_US_MAX = 10_000_000;
 
 export function ActorsPage() {
-  const actors = useAnswer<Actor[]>("api/v1/actor-metrics", ACTORS_MS);
+  const actors = useAnswer<Actor[]>(ACTORS_PATH, ACTORS_MS);
   const waiting = actors?.filter((actor) => actor.state === "waiting" && actor.problem) ?? [];
   return (
     <>
@@ -23,7 +24,7 @@ export function ActorsPage() {
         </p>
       ))}
       <Card title="Actors" note="deepest mailboxes first; counts and times are since each actor's start">
-        {!actors ? <p class="quiet">Loading …</p> : actors.length === 0 ? <p class="quiet">No actor has a name or is in a group.</p> : <ActorTable actors={actors} />}
+        {!actors ? <Loading path={ACTORS_PATH} /> : actors.length === 0 ? <p class="quiet">No actor has a name or is in a group.</p> : <ActorTable actors={actors} />}
       </Card>
     </>
   );
@@ -46,7 +47,9 @@ function ActorTable({ actors }: { actors: Actor[] }) {
               <th>State</th>
               <th class="number">Mailbox</th>
               <th class="number">Handled</th>
-              <th class="number">Mean time</th>
+              <th class="number" title="without the wait in the mailbox">
+                Mean time
+              </th>
               <th class="number">99 % within</th>
               <th class="number">Restarts</th>
               <th>Last problem</th>

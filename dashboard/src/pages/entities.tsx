@@ -1,15 +1,16 @@
-import type { Entities, EntityHost } from "../api";
+import type { ChangeFeed, Entities, EntityHost } from "../api";
 import { bytes, count, things } from "../format";
-import { Card, useAnswer } from "../parts";
+import { Card, Loading, useAnswer } from "../parts";
 import { Rows } from "../rows";
 
+const ENTITIES_PATH = "api/v1/entities";
 /** The polling interval. */
 const ENTITIES_MS = 2_000;
 
 export function EntitiesPage() {
-  const entities = useAnswer<Entities>("api/v1/entities", ENTITIES_MS);
-  if (!entities) return <p class="quiet">Loading …</p>;
-  const { hosts, undelivered_posts, dead_letters, table_bytes, log_bytes, lagging } = entities;
+  const entities = useAnswer<Entities>(ENTITIES_PATH, ENTITIES_MS);
+  if (!entities) return <Loading path={ENTITIES_PATH} />;
+  const { hosts, undelivered_posts, dead_letters, table_bytes, log_bytes, lagging, feeds } = entities;
   const storage = `${bytes(table_bytes)} in the table, ${bytes(log_bytes)} in the log; ${things(undelivered_posts, "undelivered post")}`;
   return (
     <>
@@ -22,7 +23,35 @@ export function EntitiesPage() {
       <Card title="Entities" note={hosts.length > 0 ? storage : undefined}>
         {hosts.length === 0 ? <p class="quiet">No node hosts entities.</p> : <HostTable hosts={hosts} />}
       </Card>
+      {feeds.length > 0 && <Feeds feeds={feeds} />}
     </>
+  );
+}
+
+function Feeds({ feeds }: { feeds: ChangeFeed[] }) {
+  return (
+    <Card title="Change feeds" note="the lag is the number of entities whose changes are not acknowledged">
+      <div class="scroll">
+        <table class="actors">
+          <thead>
+            <tr>
+              <th>Feed</th>
+              <th>Type</th>
+              <th class="number">Lag</th>
+            </tr>
+          </thead>
+          <tbody>
+            {feeds.map(({ type_name, name, pending }) => (
+              <tr key={JSON.stringify([type_name, name])}>
+                <td title={name}>{name}</td>
+                <td title={type_name}>{type_name}</td>
+                <td class="number">{count(pending)}</td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+    </Card>
   );
 }
 

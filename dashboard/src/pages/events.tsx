@@ -1,5 +1,6 @@
 import type { Logs, Overview } from "../api";
-import { count, things, time } from "../format";
+import { EarlierEvents, EventText } from "../event-text";
+import { things, time } from "../format";
 import { model } from "../model";
 import { Card, useAnswer } from "../parts";
 import { type SimilarEvents, similar } from "../similar";
@@ -13,7 +14,7 @@ export function EventsPage({ data }: { data: Overview }) {
   }
   return (
     <>
-      <Card title="Events" note={`while a dashboard of ${data.cluster.served_by} was open`}>
+      <Card title="Events" note={`as ${data.cluster.served_by} has seen them`}>
         {data.events.length === 0 ? (
           <p class="quiet">Nothing has happened. Nodes that join or leave, failures and new leaders appear here.</p>
         ) : (
@@ -49,19 +50,15 @@ function Table({ events, hasNodes }: { events: SimilarEvents[]; hasNodes?: boole
         </tr>
       </thead>
       <tbody>
-        {events.map(({ last, count: times, first_ms }) => (
-          <tr key={`${last.node} ${last.level} ${last.text}`} class={last.level}>
+        {events.map(({ key, last, earlier }) => (
+          <tr key={key} class={last.level}>
             <td>
               <time>{time(last.at_ms)}</time>
             </td>
             {hasNodes && <td title={last.node}>{last.node}</td>}
             <td>
-              <span class="level">{last.level}</span> {last.text} {last.task && <a href={`#/waiting/${last.task}`}>Explain</a>}
-              {times > 1 && (
-                <p class="quiet">
-                  and {count(times - 1)} similar since {time(first_ms)}
-                </p>
-              )}
+              <span class="level">{last.level}</span> <EventText event={last} />
+              <EarlierEvents events={earlier} />
             </td>
           </tr>
         ))}

@@ -1,14 +1,15 @@
-import { useEffect, useState } from "preact/hooks";
-
-import type { Graph, Overview } from "../api";
-import { get } from "../api";
-import { count, duration, percent, things } from "../format";
-import { arrange, finishedPart, mainState, size, text } from "../graph";
-import { done, model, remaining, unfinished } from "../model";
+import type { Graph, Job, Overview } from "../api";
+import { describeCounts, total, unfinished, unsuccessful } from "../counts";
+import { count, duration, percent, shortName, things } from "../format";
+import { arrange, functionState, size, taskStates } from "../graph";
+import { model, remaining } from "../model";
 import { NativeCalls } from "../native";
-import { Card, FunctionName, Legend, Progress } from "../parts";
+import { Card, FunctionName, Legend, Progress, useAnswer } from "../parts";
 import { Rows } from "../rows";
 import { ObjectStores } from "../stores";
+
+/** The polling interval of the graph. */
+const GRAPH_MS = 3_000;
 
 export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
   const job = data.jobs[id];
@@ -22,8 +23,7 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
       </>
     );
   }
-  const finished = done(job.counts, job);
-  const total = finished + unfinished(job.counts) + job.counts.erred;
+  const { counts } = job;
   const left = remaining(id, job);
   const owner = job.is_detached ? "It is detached, and runs without a client." : job.has_client ? "Its client is connected." : "Its client has disconnected.";
   return (
@@ -32,18 +32,19 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
         {job.name || "Job"} <small>{id}</small>
       </h1>
       <p>
-        {percent(finished, total)} done: {count(finished)} of {things(total, "task")}
-        {left !== undefined && unfinished(job.counts) > 0 && `, about ${duration(left)} left`}. {owner}
+        {percent(counts.succeeded, total(counts))} done: {count(counts.succeeded)} of {things(total(counts), "task")}
+        {unsuccessful(counts)}
+        {left !== undefined && unfinished(counts) > 0 && `, about ${duration(left)} left`}. {owner}
         {job.data_sets.length > 0 && ` Data sets: ${job.data_sets.join(", ")}.`}
       </p>
-      <Progress counts={job.counts} done={finished} />
-      <Legend />
+      <Progress counts={counts} />
+      <Legend all={[counts]} />
       <Card title="By function">
         <Rows
-          all={Object.entries(job.functions)}
+          all={Object.entries(job.functions).filter(([, counts]) => total(counts) > 0)}
           thing="function"
           name={([name]) => name}
-          heights={[26, 26]}
+          heights={[26, 48]}
           draw={({ rows, above, below }) => (
             <ul class="functions wide" style={{ paddingTop: `${above}px`, paddingBottom: `${below}px` }}>
               {rows.map(([name, counts]) => (
@@ -51,9 +52,9 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
                   <span title={name}>
                     <FunctionName name={name} />
                   </span>
-                  <Progress counts={counts} done={done(counts)} />
-                  <span class="quiet">
-                    {count(done(counts))} of {count(done(counts) + unfinished(counts) + counts.erred)}
+                  <Progress counts={counts} />
+                  <span class="quiet" title={describeCounts(counts)}>
+                    {describeCounts(counts)}
                   </span>
                 </li>
               ))}
@@ -63,20 +64,13 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
       </Card>
       {model.connection !== "report" && <ObjectStores key={`stores ${id}`} job={id} />}
       {model.connection !== "report" && <NativeCalls key={id} job={id} />}
-      <JobGraph id={id} />
+      {model.connection !== "report" && <JobGraph key={`graph ${id}`} id={id} job={job} />}
     </>
   );
 }
 
-function JobGraph({ id }: { id: string }) {
-  const [graph, set] = useState<Graph>();
-  useEffect(() => {
-    if (model.connection === "report") return;
-    const ask = () => get<Graph>(`api/v1/jobs/${id}/graph`).then(set, () => undefined);
-    ask();
-    const timer = setInterval(ask, 3_000);
-    return () => clearInterval(timer);
-  }, [id]);
+function JobGraph({ id, job }: { id: string; job: Job }) {
+  const graph = useAnswer<Graph>(`api/v1/jobs/${id}/graph`, GRAPH_MS);
   if (!graph || graph.nodes.length === 0) return null;
   const places = arrange(graph);
   const { width, height, step, box } = size(graph, places);
@@ -85,6 +79,7 @@ function JobGraph({ id }: { id: string }) {
     return [2 + column * step[0], height / 2 + row * step[1]];
   };
   const isGrouped = graph.nodes.some((node) => node.task === null);
+  const states = taskStates(graph);
   return (
     <Card title="Graph" note={isGrouped ? "one box for each function" : "one box for each task the scheduler knows"}>
       <div class="scroll graph">
@@ -99,12 +94,15 @@ function JobGraph({ id }: { id: string }) {
             })}
           {graph.nodes.map((node, at) => {
             const [x, y] = centre(at);
-            const [name, note] = text(node);
+            // Unlike the graph, the job also counts the tasks that the scheduler has forgotten.
+            const counts = isGrouped ? job.functions[node.name] : undefined;
+            const name = shortName(node.name);
+            const note = counts ? `${count(counts.succeeded)} of ${count(total(counts))} done` : (node.task ?? "");
             const body = (
-              <g class={mainState(node.counts)}>
+              <g class={counts ? functionState(counts) : states[at]}>
                 <title>{`${node.name}\n${note}`}</title>
                 <rect x={x} y={y - box[1] / 2} width={box[0]} height={box[1]} rx={box[0] > 20 ? 5 : 2} />
-                {isGrouped && <rect class="part" x={x} y={y + box[1] / 2 - 4} width={box[0] * finishedPart(node.counts)} height={4} />}
+                {counts && <rect class="part" x={x} y={y + box[1] / 2 - 4} width={(box[0] * counts.succeeded) / Math.max(1, total(counts))} height={4} />}
                 {box[0] > 20 && (
                   <>
                     <text x={x + 8} y={y - 2}>

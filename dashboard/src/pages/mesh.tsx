@@ -1,8 +1,9 @@
 import { useMemo } from "preact/hooks";
 
-import type { Node, Overview, RoundTrip } from "../api";
+import type { Cluster, Node, Overview, RoundTrip } from "../api";
 import { duration, things } from "../format";
-import { Card, useAnswer } from "../parts";
+import { model } from "../model";
+import { Card, UnknownState, useAnswer } from "../parts";
 import { Rows } from "../rows";
 
 /** The interval between round-trip measurements. */
@@ -23,16 +24,11 @@ function state(node: Node): string {
 
 export function MeshPage({ data }: { data: Overview }) {
   const { cluster } = data;
-  const voters = cluster.nodes.filter((node) => node.votes);
-  const up = voters.filter((node) => node.is_up).length;
   const answer = useAnswer<RoundTrip[]>("api/v1/round-trips", ROUND_TRIPS_MS);
   const trips = useMemo(() => new Map(answer?.map(({ node, round_trip_us }) => [node, round_trip_us])), [answer]);
   return (
     <>
-      <p class={`notice ${cluster.leader ? "good" : "error"}`}>
-        {cluster.leader ? `${cluster.leader} leads, in term ${cluster.term}.` : "There is no leader. Tasks wait until more than half of the voters are up."}
-        {voters.length > 0 && ` ${up} of ${things(voters.length, "voter")} ${up === 1 ? "is" : "are"} up.`}
-      </p>
+      {model.connection === "lost" ? <UnknownState /> : <Leadership cluster={cluster} />}
       {cluster.losses.length > 0 && (
         <Card title="If nodes are lost">
           <ul>
@@ -71,6 +67,24 @@ export function MeshPage({ data }: { data: Overview }) {
         />
       </Card>
     </>
+  );
+}
+
+function Leadership({ cluster: { leader, term, nodes, is_stale } }: { cluster: Cluster }) {
+  const voters = nodes.filter((node) => node.votes);
+  const up = voters.filter((node) => node.is_up).length;
+  if (leader && is_stale) {
+    return (
+      <p class="notice error">
+        {leader} was elected in term {term}, but does not answer.
+      </p>
+    );
+  }
+  return (
+    <p class={`notice ${leader ? "good" : "error"}`}>
+      {leader ? `${leader} leads, in term ${term}.` : "There is no leader. Tasks wait until more than half of the voters are up."}
+      {voters.length > 0 && ` ${up} of ${things(voters.length, "voter")} ${up === 1 ? "is" : "are"} up.`}
+    </p>
   );
 }
 

@@ -1,8 +1,10 @@
 import type { ClientComputation, Job, Overview, Worker } from "../api";
 import { Computations, isRunning, useComputations } from "../computations";
+import { describeCounts, total, unfinished, unsuccessful } from "../counts";
+import { EarlierEvents, EventText } from "../event-text";
 import { bytes, count, duration, percent, precise, shortName, things, time } from "../format";
-import { done, remaining, unfinished } from "../model";
-import { Card, Chart, Legend, Progress } from "../parts";
+import { isCurrent, model, remaining } from "../model";
+import { Card, Chart, Legend, Progress, Verdict } from "../parts";
 import { type Query, queriesOf, queryOf } from "../queries";
 import { similar } from "../similar";
 import { DataFrames, ResumedRuns } from "../summaries";
@@ -26,10 +28,7 @@ function concerns(data: Overview, computations: ClientComputation[]): Concern[] 
   const { cluster } = data;
   const workers = Object.values(data.workers);
   const jobs = Object.entries(data.jobs);
-  if (!cluster.leader) {
-    const text = "The cluster has no leader. Tasks wait until more than half of the voters are up. The metrics below are the last that a leader reported.";
-    all.push({ level: "error", text, link: "#/nodes" });
-  }
+  if (!cluster.leader) all.push({ level: "error", text: "No task is scheduled until a leader is elected.", link: "#/nodes" });
   for (const text of cluster.problems) all.push({ level: "error", text });
   for (const node of cluster.nodes.filter((node) => !node.is_up)) {
     all.push({ level: "warning", text: `${node.name}, one of the voters, is down.`, link: "#/nodes" });
@@ -50,13 +49,18 @@ function concerns(data: Overview, computations: ClientComputation[]): Concern[] 
   }
   const failure = recentFailure(data, computations);
   if (failure) all.push(failure);
-  for (const [id, job] of jobs.filter(([, job]) => job.counts.erred > 0)) {
-    all.push({ level: "error", text: `${things(job.counts.erred, "task")} of ${title(id, job)} failed.`, link: "#/waiting" });
+  for (const [id, job] of jobs.filter(([, job]) => holdsFailure(job))) {
+    all.push({ level: "error", text: `${things(job.counts.failed, "task")} of ${title(id, job)} failed.`, link: "#/waiting" });
   }
   for (const [id, job] of jobs.filter(([, job]) => job.counts.no_worker > 0 && workers.length > 0)) {
     all.push({ level: "warning", text: `No worker may run ${things(job.counts.no_worker, "task")} of ${title(id, job)}.`, link: "#/waiting" });
   }
   return all.sort((one, other) => Number(other.level === "error") - Number(one.level === "error"));
+}
+
+/** True if a task of the job has failed, and the job still has tasks without a result. */
+function holdsFailure({ counts }: Job): boolean {
+  return counts.failed > 0 && counts.erred > 0;
 }
 
 /** The latest failed computation, or else the latest failed task that no job shows any more. */
@@ -69,7 +73,7 @@ function recentFailure(data: Overview, computations: ClientComputation[]): Conce
     return { level: "error", text: `The computation at ${latest.name} failed${cause} at ${time(latest.at_ms)}.${others}` };
   }
   const event = data.events.findLast(({ level, task }) => level === "error" && task);
-  const isShownByJob = Object.values(data.jobs).some((job) => job.counts.erred > 0);
+  const isShownByJob = Object.values(data.jobs).some(holdsFailure);
   if (!event || !isRecent(event) || isShownByJob) return undefined;
   return { level: "warning", text: `A task failed at ${time(event.at_ms)}.`, link: "#/events" };
 }
@@ -113,11 +117,11 @@ export function OverviewPage({ data }: { data: Overview }) {
           {all.length > 8 && <li class="quiet">and {all.length - 8} more</li>}
         </ul>
       ) : (
-        <p class="notice good">
-          {/* Until the computations have arrived, one of them may have failed. */}
-          {computations && "All is well. "}
+        <Verdict>
+          {/* While the computations are not known, one of them may have failed. */}
+          {computations && model.failedPolls.size === 0 && "All is well. "}
           {activity(Object.values(data.jobs), computations ?? [])}
-        </p>
+        </Verdict>
       )}
       <dl class="figures">
         <div>
@@ -157,7 +161,7 @@ export function OverviewPage({ data }: { data: Overview }) {
           </p>
         ) : (
           <>
-            <Legend />
+            <Legend all={jobs.map(([, job]) => job.counts)} />
             <ul class="jobs">
               {jobs.sort(([a, one], [b, other]) => unfinished(other.counts) - unfinished(one.counts) || Number(b) - Number(a)).slice(0, 50).map(([id, job]) => (
                 <JobRow key={id} id={id} job={job} threads={threads} computations={runningIn(id, computations ?? [])} />
@@ -187,12 +191,11 @@ export function OverviewPage({ data }: { data: Overview }) {
       </div>
       {failures.length > 0 && (
         <Card title="Last failures" note={<a href="#/events">All events</a>}>
-          <ul class="plain">
-            {failures.map(({ last, count: times }) => (
-              <li key={last.text}>
-                <time>{time(last.at_ms)}</time>
-                {times > 1 && <span class="quiet"> and {count(times - 1)} similar before</span>}
-                <pre>{last.text}</pre>
+          <ul class="plain failures">
+            {failures.map(({ key, last, earlier }) => (
+              <li key={key}>
+                <time>{time(last.at_ms)}</time> <EventText event={last} showsTraceback />
+                <EarlierEvents events={earlier} />
               </li>
             ))}
           </ul>
@@ -208,13 +211,11 @@ function runningIn(jobId: string, computations: ClientComputation[]): ClientComp
 
 /** A job whose running `computations` have their bars above has none of its own. */
 function JobRow({ id, job, threads, computations }: { id: string; job: Job; threads: number; computations: ClientComputation[] }) {
-  const finished = done(job.counts, job);
   const todo = unfinished(job.counts);
-  const total = finished + todo + job.counts.erred;
   const left = remaining(id, job);
   const hasBars = computations.length === 0;
-  const ended = job.counts.erred > 0 ? `ended, ${count(job.counts.erred)} failed` : "done";
-  const state = todo === 0 ? ended : `${percent(finished, total)}: ${count(finished)} of ${count(total)}`;
+  const ended = unsuccessful(job.counts) ? `ended: ${count(job.counts.succeeded)} done${unsuccessful(job.counts)}` : "done";
+  const state = todo === 0 ? ended : `${percent(job.counts.succeeded, total(job.counts))}: ${describeCounts(job.counts)}`;
   const functions = Object.entries(job.functions)
     .filter(([name, counts]) => unfinished(counts) > 0 && !queryOf(name))
     .slice(0, 6);
@@ -223,12 +224,12 @@ function JobRow({ id, job, threads, computations }: { id: string; job: Job; thre
       <div class="row">
         <a href={`#/job/${id}`}>{job.name || `Job ${id}`}</a>
         <span class="quiet">
-          {hasBars ? state : `runs ${things(computations.length, "computation")} above`}
+          {hasBars ? state : `${isCurrent() ? "runs" : "ran"} ${things(computations.length, "computation")} above`}
           {hasBars && todo > 0 && left !== undefined && `, about ${duration(left)} left`}
           {job.is_detached ? ", detached" : job.has_client ? "" : ", its client has disconnected"}
         </span>
       </div>
-      {hasBars && <Progress counts={job.counts} done={finished} />}
+      {hasBars && <Progress counts={job.counts} />}
       <div class="quiet usage">
         {todo > 0 && `${precise(job.threads)} of ${things(threads, "thread")}, `}
         weight {count(job.weight)}, {duration(job.run_us)} of task time, job {id}
@@ -238,7 +239,7 @@ function JobRow({ id, job, threads, computations }: { id: string; job: Job; thre
           {functions.map(([name, counts]) => (
             <li key={name}>
               <span title={name}>{shortName(name)}</span>
-              <Progress counts={counts} done={done(counts)} />
+              <Progress counts={counts} />
             </li>
           ))}
         </ul>
@@ -265,8 +266,8 @@ function Queries({ all }: { all: Query[] }) {
 
 function QueryRow({ query: { job, text, stages, counts } }: { query: Query }) {
   const todo = unfinished(counts);
-  const finished = stages.filter((stage) => unfinished(stage.counts) === 0).length;
-  const ended = counts.erred > 0 ? `${things(counts.erred, "task")} failed` : `${things(stages.length, "stage")} done`;
+  const finished = stages.filter((stage) => stage.counts.succeeded === total(stage.counts)).length;
+  const ended = unsuccessful(counts) ? `ended: ${things(counts.succeeded, "task")} done${unsuccessful(counts)}` : `${things(stages.length, "stage")} done`;
   return (
     <li>
       <div class="row">
@@ -280,10 +281,8 @@ function QueryRow({ query: { job, text, stages, counts } }: { query: Query }) {
           {stages.slice(0, STAGES_SHOWN).map(({ name, counts }) => (
             <li key={name}>
               <span title={name}>{name}</span>
-              <Progress counts={counts} done={done(counts)} />
-              <span class="quiet">
-                {count(done(counts))} of {count(done(counts) + unfinished(counts) + counts.erred)}
-              </span>
+              <Progress counts={counts} />
+              <span class="quiet">{describeCounts(counts)}</span>
             </li>
           ))}
         </ul>

@@ -4,32 +4,43 @@ import type { Overview, Profile, Worker } from "../api";
 import { get } from "../api";
 import type { Frame } from "../flames";
 import { busiest, label, step, tree, visible } from "../flames";
-import { count, percent, things } from "../format";
-import { workerIds } from "../model";
+import { count, percent, things, time } from "../format";
+import { changed, workerIds } from "../model";
 import { Card, useDark } from "../parts";
 
 const SECONDS = [2, 5, 15];
+/** A node gives up after 28 s. */
+const PROFILE_TIMEOUT_MS = 30_000;
 const ROW = 22;
 /** The minimum width of a drawn frame, as a fraction of the total. */
 const PART_MIN = 0.003;
 
+/** The last profile, and the request for the next one. Both outlast a visit to another page. */
+const sampling: { root?: Frame; ended_ms: number; isRunning: boolean; problem: string } = { ended_ms: 0, isRunning: false, problem: "" };
+
+async function sample(node: string, seconds: number) {
+  sampling.isRunning = true;
+  sampling.problem = "";
+  changed();
+  try {
+    const path = `api/v1/profile?seconds=${seconds}${node && `&node=${encodeURIComponent(node)}`}`;
+    sampling.root = tree(await get<Profile>(path, PROFILE_TIMEOUT_MS));
+    sampling.ended_ms = Date.now();
+  } catch (error) {
+    sampling.problem = (error as Error).message;
+  }
+  sampling.isRunning = false;
+  changed();
+}
+
 export function ProfilePage({ data }: { data: Overview }) {
-  const [root, setRoot] = useState<Frame>();
-  const [seconds, setSeconds] = useState(0);
-  const [problem, setProblem] = useState("");
+  const { root, ended_ms, isRunning, problem } = sampling;
   const ids = workerIds(data.workers);
   const options = useMemo(() => ids.map((id) => <Choice key={id} worker={data.workers[id]!} />), [ids]);
   const submit = (event: SubmitEvent) => {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
-    const node = String(form.get("node"));
-    const asked = Number(form.get("seconds"));
-    setSeconds(asked);
-    setProblem("");
-    get<Profile>(`api/v1/profile?seconds=${asked}${node && `&node=${encodeURIComponent(node)}`}`)
-      .then((profile) => setRoot(tree(profile)))
-      .catch((error: Error) => setProblem(error.message))
-      .finally(() => setSeconds(0));
+    void sample(String(form.get("node")), Number(form.get("seconds")));
   };
   return (
     <>
@@ -48,7 +59,7 @@ export function ProfilePage({ data }: { data: Overview }) {
               </option>
             ))}
           </select>
-          <button type="submit" disabled={seconds > 0}>{seconds > 0 ? "Sampling …" : "Start"}</button>
+          <button type="submit" disabled={isRunning}>{isRunning ? "Sampling …" : "Start"}</button>
         </form>
         {problem && (
           <p class="notice error" role="alert">
@@ -57,7 +68,7 @@ export function ProfilePage({ data }: { data: Overview }) {
         )}
         {!root && !problem && <p class="quiet">Workers sample the call stacks of their tasks about a hundred times per second. Start while the slow tasks run.</p>}
       </Card>
-      {root && (root.samples > 0 ? <Result key={root} root={root} /> : <p class="notice">No task ran in this time.</p>)}
+      {root && (root.samples > 0 ? <Result key={root} root={root} ended_ms={ended_ms} /> : <p class="notice">No task ran in this time. The sampling ended at {time(ended_ms)}.</p>)}
     </>
   );
 }
@@ -66,11 +77,11 @@ function Choice({ worker: { node, name } }: { worker: Worker }) {
   return <option value={node}>{name}</option>;
 }
 
-function Result({ root }: { root: Frame }) {
+function Result({ root, ended_ms }: { root: Frame; ended_ms: number }) {
   const own = busiest(root);
   return (
     <>
-      <Card title="Flame graph" note={things(root.samples, "sample")}>
+      <Card title="Flame graph" note={`${things(root.samples, "sample")}, until ${time(ended_ms)}`}>
         <Flames root={root} />
       </Card>
       <Card title="Busiest functions" note="self time, without callees">
@@ -86,7 +97,7 @@ function Result({ root }: { root: Frame }) {
             <tbody>
               {own.slice(0, 15).map(({ name, own }) => (
                 <tr key={name}>
-                  <td>{name}</td>
+                  <td title={name}>{name}</td>
                   <td class="number">{percent(own, root.samples)}</td>
                   <td class="number">{count(own)}</td>
                 </tr>

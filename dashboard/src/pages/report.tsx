@@ -1,4 +1,5 @@
 import type { Overview, TaskFunction } from "../api";
+import { EarlierEvents, EventText } from "../event-text";
 import { Exchanges } from "../exchanges";
 import { bytes, count, duration, percent, things } from "../format";
 import { model } from "../model";
@@ -86,11 +87,11 @@ export function ReportPage({ data }: { data: Overview }) {
       </Card>
       {failures.length > 0 && (
         <Card title="Failures">
-          <ul class="plain">
-            {similar(failures).map(({ last, count: times }) => (
-              <li key={last.text}>
-                {times > 1 && <span class="quiet">{count(times)} similar, such as</span>}
-                <pre>{last.text}</pre>
+          <ul class="plain failures">
+            {similar(failures).map(({ key, last, earlier }) => (
+              <li key={key}>
+                <EventText event={last} />
+                <EarlierEvents events={earlier} />
               </li>
             ))}
           </ul>

@@ -1,21 +1,22 @@
-import { useEffect, useState } from "preact/hooks";
-
 import type { Counts, Explanation, Overview, TaskFunction, Tasks } from "../api";
-import { get } from "../api";
+import { unfinished } from "../counts";
 import { bytes, count, duration, shortName, things } from "../format";
-import { model, unfinished } from "../model";
-import { Card } from "../parts";
+import { model } from "../model";
+import { Card, Loading, useAnswer, Verdict } from "../parts";
 
 /** The states in which tasks do not advance, each with the reason in a sentence. */
 const REASONS: { state: keyof Counts; title: string; text: string }[] = [
   { state: "no_worker", title: "No worker may run them", text: "They ask for resources or workers that the cluster does not have." },
-  { state: "erred", title: "Failed", text: "Tasks that need their outputs have failed, too." },
+  { state: "erred", title: "Failed or cancelled", text: "This includes the tasks that need their outputs, and so never run." },
   { state: "queued", title: "Ready", text: "Their inputs are there, and all workers are busy. More workers or threads would run them now." },
   { state: "waiting", title: "Waiting for inputs", text: "Other tasks have to finish first." },
 ];
 
 /** The expected remaining time beyond which a worker counts as a straggler, in microseconds. */
 const STRAGGLER_US = 2_000_000;
+/** The polling intervals. */
+const EXPLANATION_MS = 2_000;
+const EXAMPLES_MS = 5_000;
 
 export function WaitingPage({ data, rest }: { data: Overview; rest: string }) {
   const jobs = Object.values(data.jobs);
@@ -25,7 +26,7 @@ export function WaitingPage({ data, rest }: { data: Overview; rest: string }) {
   return (
     <>
       <Ask task={rest} />
-      {present.length === 0 && <p class="notice good">{running > 0 ? "Every task that is left is running." : "No task waits."}</p>}
+      {present.length === 0 && <Verdict>{running > 0 ? "Every task that is left is running." : "No task waits."}</Verdict>}
       {present.map(({ state, title, text }) => (
         <Card key={state} title={title} note={things(sum(state), "task")}>
           <p>{text}</p>
@@ -52,11 +53,6 @@ export function WaitedPage({ data }: { data: Overview }) {
 
 /** Explains the state of one task. */
 function Ask({ task }: { task: string }) {
-  const [answer, set] = useState<Explanation | Error>();
-  useEffect(() => {
-    set(undefined);
-    if (task) get<Explanation>(`api/v1/tasks/${encodeURIComponent(task)}`).then(set, set);
-  }, [task]);
   const submit = (event: SubmitEvent) => {
     event.preventDefault();
     const text = String(new FormData(event.target as HTMLFormElement).get("task")).trim();
@@ -69,31 +65,36 @@ function Ask({ task }: { task: string }) {
         <input key={task} id="task" name="task" defaultValue={task} placeholder="1576326952.0" inputMode="decimal" required />
         <button type="submit">Explain</button>
       </form>
-      {answer && (answer instanceof Error ? <p role="alert">{answer.message}</p> : <pre role="status">{answer.text}</pre>)}
+      <div role="status">{task && (isTaskId(task) ? <Explained key={task} task={task} /> : <p>This is not a task's id: write it as JOB.INDEX, such as 7.12.</p>)}</div>
     </Card>
+  );
+}
+
+function isTaskId(text: string): boolean {
+  return /^\d+\.\d+$/.test(text) && text.split(".").every((number) => Number(number) < 2 ** 32);
+}
+
+/** The explanation of a task, which is kept up to date. */
+function Explained({ task }: { task: string }) {
+  const path = `api/v1/tasks/${task}`;
+  const answer = useAnswer<Explanation>(path, EXPLANATION_MS);
+  if (!answer) return <Loading path={path} />;
+  return (
+    <>
+      <pre>{answer.text}</pre>
+      {answer.traceback && <pre class="traceback">{answer.traceback}</pre>}
+    </>
   );
 }
 
 /** Some tasks in a state, with the reason for the first one. */
 function Examples({ state }: { state: keyof Counts }) {
-  const [tasks, setTasks] = useState<Tasks>();
-  const [why, setWhy] = useState<Explanation>();
-  useEffect(() => {
-    const ask = async () => {
-      const tasks = await get<Tasks>(`api/v1/tasks?state=${state}`);
-      setTasks(tasks);
-      const first = tasks.tasks[0];
-      setWhy(first && (await get<Explanation>(`api/v1/tasks/${first.task}`)));
-    };
-    const again = () => void ask().catch(() => undefined);
-    again();
-    const timer = setInterval(again, 5_000);
-    return () => clearInterval(timer);
-  }, [state]);
-  if (!tasks?.tasks.length) return null;
+  const tasks = useAnswer<Tasks>(`api/v1/tasks?state=${state}`, EXAMPLES_MS);
+  const first = tasks?.tasks[0];
+  if (!tasks || !first) return null;
   return (
     <>
-      {why && <pre>{why.text}</pre>}
+      <Explained key={first.task} task={first.task} />
       {tasks.tasks.length > 1 && (
         <p class="examples">
           Others:{" "}

@@ -17,7 +17,7 @@ use starling_entities::embed::{
     ConnectError, Connection, EntityService, EntityType, Environment, Presence, RedbStorage, ServiceConfig,
     polled_handler,
 };
-use starling_entities::{AdminError, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
+use starling_entities::{AdminError, Backlog, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
 use starling_link::question::{NotSpoken, ask, check_every_node_speaks};
 use starling_link::{Hello, Leaders, NodeStatus, Welcome, encode_one, no_leader_reason};
 use starling_quorum::{Quorum, TableStorage};
@@ -31,7 +31,7 @@ use tokio::time::timeout;
 pub use self::recovery::{recover, restore, restore_replacing};
 use super::departure::DRAIN_TIMEOUT;
 use super::{Node, NodeHandle, backup};
-use crate::metrics::{backlog_metrics, entity_metrics, name_of, node_metrics};
+use crate::metrics::{FeedLag, backlog_metrics, entity_metrics, name_of, node_metrics};
 use crate::node_config::{MeshOptions, NodeRole};
 
 /// The file with the state of entities, in the quorum's directory.
@@ -110,14 +110,22 @@ impl NodeHandle {
     /// The request would start the leader's coordinator, so call this only after the leader has reported an overview.
     #[doc(hidden)]
     pub async fn entity_backlog_metrics(&self) -> String {
+        self.entity_backlog().await.map_or_else(String::new, |backlog| backlog_metrics(&backlog))
+    }
+
+    /// The change feeds, under the same conditions as [`NodeHandle::entity_backlog_metrics`].
+    #[doc(hidden)]
+    pub async fn entity_feeds(&self) -> Vec<FeedLag> {
+        let feeds = self.entity_backlog().await.into_iter().flat_map(|backlog| backlog.feeds);
+        feeds.map(|feed| FeedLag { type_name: feed.type_name, name: feed.name, pending: feed.pending }).collect()
+    }
+
+    async fn entity_backlog(&self) -> Option<Backlog> {
         if let Some(backlog) = self.entities.backlog() {
-            return backlog_metrics(&backlog);
+            return Some(backlog);
         }
         let admin = self.entities().admin();
-        match timeout(METRICS_TIMEOUT, admin.backlog()).await {
-            Ok(Ok(backlog)) => backlog_metrics(&backlog),
-            Ok(Err(_)) | Err(_) => String::new(),
-        }
+        timeout(METRICS_TIMEOUT, admin.backlog()).await.ok()?.ok()
     }
 }
 

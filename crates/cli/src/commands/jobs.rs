@@ -9,6 +9,7 @@ use serde::Serialize;
 use starling_actors::Cluster;
 use starling_core::explain::Why;
 use starling_core::ids::JobId;
+use starling_core::outcomes::Outcomes;
 use starling_core::wire::JobSummary;
 use starling_pyhost::unneeded_calls::{self, UnneededCall};
 use starling_runtime::command::command_name;
@@ -103,12 +104,21 @@ pub(crate) enum JobResults {
     All(Vec<(String, Value)>),
 }
 
+/// A job in the list. Its JSON object has the fields of both parts.
+#[derive(Clone, Serialize)]
+pub(crate) struct ListedJob {
+    #[serde(flatten)]
+    summary: JobSummary,
+    #[serde(flatten)]
+    outcomes: Outcomes,
+}
+
 /// The operations of a cluster that these commands use.
 pub(crate) trait JobsClient {
     /// Submits the call as a detached job. Returns the job's id once the cluster has recorded the job.
     async fn detach(&self, call: Call<Value>) -> Result<JobId, CliError>;
     /// The cluster's jobs in order of their ids.
-    async fn jobs(&self) -> Result<Vec<JobSummary>, CliError>;
+    async fn jobs(&self) -> Result<Vec<ListedJob>, CliError>;
     /// The results of a detached job. With `wait` it waits for missing ones. A failed task is an error.
     async fn results(&self, job: JobId, wait: bool) -> Result<JobResults, CliError>;
     /// Deletes a detached job and its results. Returns false if there is no such job.
@@ -213,11 +223,11 @@ impl JobsClient for Cluster {
         Ok(self.submit_detached(call).await?.job())
     }
 
-    async fn jobs(&self) -> Result<Vec<JobSummary>, CliError> {
-        let mut jobs = Cluster::jobs(self).await?;
+    async fn jobs(&self) -> Result<Vec<ListedJob>, CliError> {
+        let mut jobs = self.job_outcomes().await?;
         // This command's own job is not listed.
-        jobs.retain(|job| job.job != self.job());
-        Ok(jobs)
+        jobs.retain(|(summary, _)| summary.job != self.job());
+        Ok(jobs.into_iter().map(|(summary, outcomes)| ListedJob { summary, outcomes }).collect())
     }
 
     async fn results(&self, job: JobId, wait: bool) -> Result<JobResults, CliError> {
@@ -283,7 +293,7 @@ async fn format_jobs(cluster: &impl JobsClient, output: ListFormat) -> Result<St
     }
 }
 
-fn format_table(jobs: &[JobSummary]) -> String {
+fn format_table(jobs: &[ListedJob]) -> String {
     use Align::{Left, Right};
     let columns = [
         ("JOB", Right),
@@ -295,15 +305,32 @@ fn format_table(jobs: &[JobSummary]) -> String {
         ("RUNNING", Right),
         ("DONE", Right),
         ("FAILED", Right),
+        ("CANCELLED", Right),
+        ("NEVER RAN", Right),
         ("DATA SETS", Left),
     ];
-    let rows: Vec<[String; 10]> = jobs
+    let rows: Vec<[String; 12]> = jobs
         .iter()
-        .map(|job| {
-            let [waiting, queued, no_worker, running, done, failed] =
-                [job.waiting, job.queued, job.no_worker, job.processing, job.memory, job.erred].map(|n| n.to_string());
+        .map(|ListedJob { summary: job, outcomes }| {
+            let [waiting, queued, no_worker, running] =
+                [job.waiting, job.queued, job.no_worker, job.processing].map(|n| n.to_string());
+            let [done, failed, cancelled, never_ran] =
+                [outcomes.succeeded, outcomes.failed, outcomes.cancelled, outcomes.never_ran].map(|n| n.to_string());
             let (id, sets) = (job.job.0.to_string(), job.data_sets.join(", "));
-            [id, job.name.clone(), state(job), waiting, queued, no_worker, running, done, failed, sets]
+            [
+                id,
+                job.name.clone(),
+                state(job),
+                waiting,
+                queued,
+                no_worker,
+                running,
+                done,
+                failed,
+                cancelled,
+                never_ran,
+                sets,
+            ]
         })
         .collect();
     table(columns, &rows)
@@ -388,7 +415,7 @@ mod tests {
     /// A cluster with these jobs, of which job 7 is detached and has `done` of its 2 results.
     #[derive(Default)]
     struct FakeCluster {
-        jobs: Vec<JobSummary>,
+        jobs: Vec<ListedJob>,
         done: usize,
         submitted: RefCell<Vec<String>>,
     }
@@ -399,7 +426,7 @@ mod tests {
             Ok(JobId(7))
         }
 
-        async fn jobs(&self) -> Result<Vec<JobSummary>, CliError> {
+        async fn jobs(&self) -> Result<Vec<ListedJob>, CliError> {
             Ok(self.jobs.clone())
         }
 
@@ -461,18 +488,25 @@ mod tests {
             JobSummary { is_detached: true, erred: 1, no_worker: 4, ..summary(3_141_592_653, "a\nb") },
             JobSummary { data_sets: vec!["x".to_owned(), "y".to_owned()], ..summary(9, "") },
         ];
+        let outcomes = [
+            Outcomes { succeeded: 1500, ..Outcomes::default() },
+            Outcomes { failed: 1, cancelled: 50, never_ran: 40, ..Outcomes::default() },
+            Outcomes::default(),
+        ];
+        let jobs = jobs.into_iter().zip(outcomes).map(|(summary, outcomes)| ListedJob { summary, outcomes }).collect();
         let cluster = FakeCluster { jobs, ..FakeCluster::default() };
         let expected = "       \
-       JOB  NAME     STATE        WAITING  QUEUED  NO WORKER  RUNNING  DONE  FAILED  DATA SETS
-         7  nightly  client here       12       3          0        2  1000       0
-3141592653  a\u{fffd}b      detached           0       0          4        0     0       1
-         9           client gone        0       0          0        0     0       0  x, y
+       JOB  NAME     STATE        WAITING  QUEUED  NO WORKER  RUNNING  DONE  FAILED  CANCELLED  NEVER RAN  DATA SETS
+         7  nightly  client here       12       3          0        2  1500       0          0          0
+3141592653  a\u{fffd}b      detached           0       0          4        0     0       1         50         40
+         9           client gone        0       0          0        0     0       0          0          0  x, y
 ";
         assert_eq!(format_jobs(&cluster, ListFormat::Table).await.unwrap(), expected);
         let lines = format_jobs(&cluster, ListFormat::Json).await.unwrap();
         let lines: Vec<serde_json::Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!((&lines[1]["job"], &lines[1]["name"]), (&3_141_592_653_u32.into(), &"a\nb".into()));
         assert_eq!((&lines[0]["memory"], &lines[2]["data_sets"][1]), (&1000.into(), &"y".into()));
+        assert_eq!(lines[1]["never_ran"], 40);
     }
 
     #[tokio::test]

@@ -118,6 +118,12 @@ impl Cluster {
         Ok(SchedulerInfo { workers: self.client.worker_reports().await?, jobs: self.client.jobs().await? })
     }
 
+    /// The workers of [`Cluster::scheduler_info`].
+    #[doc(hidden)]
+    pub async fn worker_reports(&self) -> Result<Vec<WorkerReport>, ClientError> {
+        self.client.worker_reports().await
+    }
+
     /// The thread count of each worker, keyed by node id.
     pub fn ncores(&self) -> BTreeMap<NodeId, u32> {
         self.client.workers().into_values().map(|info| (info.node, info.nthreads)).collect()

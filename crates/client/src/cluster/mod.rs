@@ -33,6 +33,7 @@ mod finishing;
 mod introspection;
 mod kept_types;
 mod nested;
+mod outcomes;
 mod profiling;
 mod results;
 mod retirement;

@@ -22,6 +22,21 @@ impl JobClient {
         }
     }
 
+    /// Sends a query that protocol 15 lacks. `None` if the scheduler speaks only that.
+    pub(crate) async fn query_if_supported(&self, query: Query) -> Result<Option<Report>, ClientError> {
+        match self.ask(|token| FromClient::Query { token, query }).await? {
+            ToClient::Report { report, .. } => Ok(Some(report)),
+            ToClient::Done { .. } => Ok(None),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Answers a query that the scheduler could not decode. Only the writer knows which scheduler would get it, since a
+    /// request is sent again after a failover.
+    pub(super) fn decline_query(&self, token: u64) {
+        self.lock().answer(token, ToClient::Done { token, moved: 0, problem: String::new() }.into());
+    }
+
     /// The outputs that a worker holds, of one job or of all.
     pub(crate) async fn has_what(
         &self,

@@ -54,7 +54,7 @@ impl JobState {
 impl JobClient {
     /// Sends the queue over a link of this term, until the link is closed or the client is dropped. Keeps the client
     /// alive only while it sends.
-    pub(crate) async fn send_queued(client: Weak<JobClient>, link: LinkSender, term: Term) {
+    pub(crate) async fn send_queued(client: Weak<JobClient>, link: LinkSender, term: Term, protocol: u32) {
         loop {
             let Some(this) = client.upgrade() else { return };
             if link.is_closed() {
@@ -71,7 +71,7 @@ impl JobClient {
                     }
                 }
                 NextToSend::Send(queue) => {
-                    let mut sending = QueueSender { client: &this, link: &link, term, failure: None };
+                    let mut sending = QueueSender { client: &this, link: &link, term, protocol, failure: None };
                     sending.send_all(queue).await;
                     if let Some(failure) = sending.failure {
                         return this.handle_send_error(&failure);
@@ -115,6 +115,8 @@ struct QueueSender<'a> {
     client: &'a JobClient,
     link: &'a LinkSender,
     term: Term,
+    /// The protocol of the link.
+    protocol: u32,
     failure: Option<SendError>,
 }
 
@@ -146,6 +148,11 @@ impl QueueSender<'_> {
                     let (holders, nbytes) = placed.await.unwrap_or_default().unwrap_or_default();
                     let values = vec![(index, nbytes, holders)];
                     self.send_logged(FromClient::Scattered { job: self.client.job, values }, index + 1).await;
+                }
+                Queued::Message(ClientMessage::Base(FromClient::Query { token, query }))
+                    if !query.is_in_protocol(self.protocol) =>
+                {
+                    self.client.decline_query(token);
                 }
                 Queued::Message(message) => {
                     self.send_released(&mut released).await;

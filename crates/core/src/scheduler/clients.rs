@@ -173,7 +173,7 @@ impl Scheduler {
             }
             FromClient::Retry { token, tasks } => self.on_retry(client, token, tasks, effects),
             FromClient::Query { token, query } => {
-                let report = self.cluster.report(&query);
+                let report = self.report(&query);
                 effects.send_to_client(client, ToClient::Report { token, report });
             }
             FromClient::TaskStream { token, since } => {

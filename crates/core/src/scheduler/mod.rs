@@ -48,7 +48,8 @@
 //!   `fire_and_forget`.
 //! - Outputs that differ when they are recomputed: `fingerprints`, `repetition`.
 //! - Failover: `recovery` (reconnecting clients), `restore` (their tasks), `inventory` (reconnecting workers).
-//! - Introspection: [`view`], `report`, `progress`, `explain`, `demand`, `exchanges`, `stream` (the task stream).
+//! - Introspection: [`view`], `report`, `progress`, `outcomes`, `explain`, `demand`, `exchanges`, `failure_history`,
+//!   `stream` (the task stream).
 //! - `rules`: behaviour that differs between protocol versions; `invariants`: the checks that hold between events.
 
 mod admission;
@@ -62,6 +63,7 @@ mod devices;
 mod edited_tasks;
 mod exchanges;
 mod explain;
+mod failure_history;
 mod failures;
 mod fair_share;
 mod fingerprints;
@@ -74,6 +76,7 @@ mod job_queues;
 mod kinds;
 mod labels;
 mod listing;
+mod outcomes;
 mod persisted_outputs;
 mod pins;
 mod placement;
@@ -116,6 +119,7 @@ use crate::wire::KindInfo;
 use self::admission::AdmissionControl;
 use self::cluster_state::ClusterState;
 use self::exchanges::ExchangeTable;
+use self::failure_history::FailureHistory;
 use self::fingerprints::FingerprintTable;
 use self::fire_and_forget::FireAndForgetJobs;
 use self::inventory::OrphanTable;
@@ -211,6 +215,7 @@ pub struct Scheduler {
     fingerprints: FingerprintTable,
     resending: ResendState,
     stream: StreamRecorder,
+    failure_history: FailureHistory,
     exchanges: ExchangeTable,
     /// The number of events since the last check of the invariants.
     #[cfg(debug_assertions)]
@@ -241,6 +246,7 @@ impl Scheduler {
             fingerprints: FingerprintTable::default(),
             resending: ResendState::default(),
             stream: StreamRecorder::default(),
+            failure_history: FailureHistory::default(),
             exchanges: ExchangeTable::default(),
             #[cfg(debug_assertions)]
             unchecked: 0,

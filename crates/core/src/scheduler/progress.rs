@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{JobId, TaskId};
+use crate::outcomes::Outcomes;
 use crate::query::{FunctionProgress, GraphNode, JobGraph, REPORT_MAX, Report};
 use crate::task_state::TaskState;
 
 use super::cluster_state::ClusterState;
 use super::kinds::is_label;
+use super::outcomes::Outcome;
 use super::record::{Job, KIND_LABEL_MIN};
 use super::view::StateCounts;
 
@@ -25,37 +27,45 @@ const STATES: [TaskState; 7] = [
 /// The number of edges per listed task above which tasks are grouped by function.
 const EDGES_PER_TASK_MAX: usize = 4;
 
-/// A number of tasks for each function of this binary, and for each label.
+/// The outcomes of tasks, for each function of this binary and for each label.
 #[derive(Debug, Default)]
 pub(super) struct KindCounts {
     /// The counts, by the functions' numbers.
-    counts: Vec<u64>,
+    counts: Vec<Outcomes>,
     /// The counts of labelled tasks, by the labels' numbers.
-    labelled: BTreeMap<u32, u64>,
+    labelled: BTreeMap<u32, Outcomes>,
 }
 
 impl KindCounts {
     /// Counts a task. Scattered values and functions that this binary lacks do not count.
-    pub(super) fn add_one(&mut self, kind: u32) {
+    pub(super) fn add_one(&mut self, kind: u32, outcome: Outcome) {
         if kind >= KIND_LABEL_MIN {
             if is_label(kind) {
-                *self.labelled.entry(kind).or_default() += 1;
+                *self.labelled.entry(kind).or_default().count_mut(outcome) += 1;
             }
             return;
         }
         let index = kind as usize;
         if index >= self.counts.len() {
-            self.counts.resize(index + 1, 0);
+            self.counts.resize(index + 1, Outcomes::default());
         }
-        if let Some(count) = self.counts.get_mut(index) {
-            *count += 1;
+        if let Some(outcomes) = self.counts.get_mut(index) {
+            *outcomes.count_mut(outcome) += 1;
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = (u32, u64)> {
-        let functions = (0..).zip(self.counts.iter().copied()).filter(|(_, count)| *count > 0);
-        functions.chain(self.labelled.iter().map(|(kind, count)| (*kind, *count)))
+    fn iter(&self) -> impl Iterator<Item = (u32, Outcomes)> {
+        let functions = (0..).zip(self.counts.iter().copied()).filter(|(_, outcomes)| outcomes.total() > 0);
+        functions.chain(self.labelled.iter().map(|(kind, outcomes)| (*kind, *outcomes)))
     }
+}
+
+/// The tasks of one function in a job.
+#[derive(Default)]
+struct FunctionCounts {
+    states: StateCounts,
+    forgotten: u64,
+    outcomes: Outcomes,
 }
 
 impl StateCounts {
@@ -70,31 +80,33 @@ impl ClusterState {
         self.jobs.iter().filter(move |(id, _)| job.is_none_or(|job| job == *id))
     }
 
-    pub(super) fn progress(&self, job: Option<JobId>) -> Vec<FunctionProgress> {
-        let mut progress: Vec<FunctionProgress> =
+    pub(super) fn progress(&self, job: Option<JobId>) -> Vec<(FunctionProgress, Outcomes)> {
+        let mut progress: Vec<(FunctionProgress, Outcomes)> =
             self.jobs_of(job).flat_map(|(id, job)| self.progress_of(id, job)).take(REPORT_MAX).collect();
-        progress.sort_by(|left, right| (left.job, &left.name).cmp(&(right.job, &right.name)));
+        progress.sort_by(|(left, _), (right, _)| (left.job, &left.name).cmp(&(right.job, &right.name)));
         progress
     }
 
-    fn progress_of(&self, id: JobId, job: &Job) -> Vec<FunctionProgress> {
-        let forgotten = job.forgotten.iter().map(|(kind, count)| (kind, (count, StateCounts::default())));
-        let mut by_kind: BTreeMap<u32, (u64, StateCounts)> = forgotten.collect();
+    fn progress_of(&self, id: JobId, job: &Job) -> Vec<(FunctionProgress, Outcomes)> {
+        let mut by_kind: BTreeMap<u32, FunctionCounts> = BTreeMap::new();
+        for (kind, outcomes) in job.forgotten.iter() {
+            by_kind.insert(kind, FunctionCounts { forgotten: outcomes.total(), outcomes, ..FunctionCounts::default() });
+        }
         for (_, record) in job.iter().filter(|(_, record)| !record.is_set) {
-            by_kind.entry(record.kind).or_default().1.add(record.state.view(), 1);
+            let counts = by_kind.entry(record.kind).or_default();
+            counts.states.add(record.state.view(), 1);
+            counts.outcomes.replace(None, record.counted_outcome());
         }
         // Labels of different functions may have the same text.
-        let mut by_name: BTreeMap<String, (u64, StateCounts)> = BTreeMap::new();
-        for (kind, (forgotten, counts)) in by_kind {
+        let mut by_name: BTreeMap<String, FunctionCounts> = BTreeMap::new();
+        for (kind, counts) in by_kind {
             let sums = by_name.entry(self.kinds.name(kind)).or_default();
-            sums.0 += forgotten;
-            STATES.into_iter().for_each(|state| sums.1.add(state, counts.get(state)));
+            sums.forgotten += counts.forgotten;
+            sums.outcomes += counts.outcomes;
+            STATES.into_iter().for_each(|state| sums.states.add(state, counts.states.get(state)));
         }
-        let progress = |(name, (forgotten, counts)): (String, (u64, StateCounts))| FunctionProgress {
-            job: id,
-            name,
-            states: counts.nonzero_counts(),
-            forgotten,
+        let progress = |(name, FunctionCounts { states, forgotten, outcomes })| {
+            (FunctionProgress { job: id, name, states: states.nonzero_counts(), forgotten }, outcomes)
         };
         by_name.into_iter().map(progress).collect()
     }

@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId};
+use crate::outcomes::Outcomes;
 use crate::protocol::INPUT_SET;
 use crate::spec::{PartOf, TaskOptions, TaskSpec};
 use crate::task_state::TaskState;
@@ -21,6 +22,7 @@ use super::classes::ClassId;
 use super::client_builds::JobBuild;
 use super::edited_tasks::DeployHistory;
 use super::finishing::FinishingCalls;
+use super::outcomes::Outcome;
 use super::pool::PoolSlot;
 use super::progress::KindCounts;
 use super::usage::JobUsage;
@@ -173,6 +175,7 @@ pub(super) struct SchedulerTask {
     pub(super) persist_count: u8,
     /// The replication factor.
     pub(super) replicas: u8,
+    pub(super) outcome: Outcome,
 }
 
 impl SchedulerTask {
@@ -211,6 +214,7 @@ impl SchedulerTask {
             has_lost_actor: false,
             persist_count: 0,
             replicas: if is_set { 0 } else { options.replicas },
+            outcome: Outcome::NeverRan,
         }
     }
 
@@ -304,7 +308,9 @@ pub(super) struct Job {
     pub(super) usage: JobUsage,
     /// A worker in whose queue the job may have many tasks. It is only a hint.
     pub(super) backlog_at: Option<PoolSlot>,
-    /// The number of forgotten tasks, by kind.
+    /// The outcomes of all tasks that are not pending, including forgotten ones.
+    pub(super) outcomes: Outcomes,
+    /// The outcomes of forgotten tasks, by kind.
     pub(super) forgotten: KindCounts,
     /// The numbers of the labels that tasks of the job have or had.
     pub(super) labels: BTreeSet<u32>,
@@ -330,6 +336,7 @@ impl Job {
             counts,
             usage: JobUsage::default(),
             backlog_at: None,
+            outcomes: Outcomes::default(),
             forgotten,
             labels: BTreeSet::new(),
             fire_and_forget_tasks: 0,
@@ -366,6 +373,7 @@ impl Job {
             self.pages.push(Some(RecordPage { skipped: offset, records, live: 0 }));
         }
         self.counts.add(record.state.view(), 1);
+        self.outcomes.replace(None, record.counted_outcome());
         if let Some(page) = self.pages.get_mut(page_index) {
             let page = page.get_or_insert_with(|| RecordPage { skipped: offset, ..RecordPage::default() });
             page.pad_to(offset);
@@ -380,8 +388,11 @@ impl Job {
         self.next_index = self.next_index.max(index);
     }
 
-    /// Inserts a record at a vacant index: at the end, after a gap, or inside one. `u32::MAX` must not be used.
-    pub(super) fn put(&mut self, index: u32, record: SchedulerTask) {
+    /// Inserts a restored record at a vacant index: at the end, after a gap, or inside one. `u32::MAX` must not be used.
+    pub(super) fn put(&mut self, index: u32, mut record: SchedulerTask) {
+        // The task may have run under an earlier scheduler.
+        record.outcome = Outcome::Unknown;
+        record.outcome = record.outcome_in(&record.state, index);
         if index >= self.next_index {
             self.skip_to(index);
             return self.push(record);
@@ -394,6 +405,7 @@ impl Job {
         let page = page.get_or_insert_with(|| RecordPage { skipped: offset, ..RecordPage::default() });
         if let Some(entry) = page.entry(offset).filter(|entry| entry.is_none()) {
             self.counts.add(record.state.view(), 1);
+            self.outcomes.replace(None, record.counted_outcome());
             *entry = Some(record);
             page.live += 1;
         }
@@ -415,7 +427,7 @@ impl Job {
         }
         self.counts.remove(record.state.view(), 1);
         if !record.is_set {
-            self.forgotten.add_one(record.kind);
+            self.forgotten.add_one(record.kind, record.outcome);
         }
         Some(record)
     }
@@ -423,7 +435,12 @@ impl Job {
     /// Replaces a task's state and returns the old one. The counts are updated.
     pub(super) fn set_state(&mut self, index: u32, state: StateData) -> Option<StateData> {
         let (new, claim_us) = (state.view(), state.claim_us());
-        let old = std::mem::replace(&mut self.get_mut(index)?.state, state);
+        let record = self.get_mut(index)?;
+        let old_outcome = record.counted_outcome();
+        record.outcome = record.outcome_in(&state, index);
+        let old = std::mem::replace(&mut record.state, state);
+        let new_outcome = record.counted_outcome();
+        self.outcomes.replace(old_outcome, new_outcome);
         self.counts.remove(old.view(), 1);
         self.counts.add(new, 1);
         self.usage.claimed_us = self.usage.claimed_us + u64::from(claim_us) - u64::from(old.claim_us());

@@ -4,34 +4,50 @@ use std::collections::BTreeMap;
 
 use crate::ids::{JobId, TaskId, WorkerId};
 use crate::query::{NbytesOf, Query, REPORT_MAX, Report, WorkerReport};
+use crate::wire::JobSummary;
 
+use super::Scheduler;
 use super::cluster_state::ClusterState;
 use super::pool::PoolWorker;
 use super::record::{Job, StateData};
 
-impl ClusterState {
+impl Scheduler {
     /// Answers a query. The cost is one pass over the worker's tasks or outputs, or over the job's tasks.
     pub(super) fn report(&self, query: &Query) -> Report {
+        let cluster = &self.cluster;
         match *query {
             Query::HasWhat { worker, job, after } => {
-                let (tasks, more) = page(self.has_what(worker).into_iter(), job, after);
-                let outputs = tasks.into_iter().map(|task| (task, self.nbytes(task).unwrap_or(0))).collect();
+                let (tasks, more) = page(cluster.has_what(worker).into_iter(), job, after);
+                let outputs = tasks.into_iter().map(|task| (task, cluster.nbytes(task).unwrap_or(0))).collect();
                 Report::Outputs { outputs, more }
             }
             Query::Processing { worker, job, after } => {
-                let processing = self.pool.slot(worker).and_then(|slot| self.pool.get(slot));
+                let processing = cluster.pool.slot(worker).and_then(|slot| cluster.pool.get(slot));
                 let processing = processing.map_or(&[][..], |worker| &worker.processing);
                 let (tasks, more) = page(processing.iter().copied(), job, after);
-                Report::Tasks { tasks: tasks.into_iter().map(|task| (task, self.name_of(task))).collect(), more }
+                Report::Tasks { tasks: tasks.into_iter().map(|task| (task, cluster.name_of(task))).collect(), more }
             }
-            Query::Nbytes { job } => Report::Nbytes(self.nbytes_by_name(job)),
-            Query::Workers { after } => self.worker_reports(after),
-            Query::Progress { job } => Report::Progress(self.progress(job)),
-            Query::InState { state, job, limit } => self.tasks_in(state, job, limit),
-            Query::Graph { job, tasks_max } => Report::Graph(self.graph(job, tasks_max)),
+            Query::Nbytes { job } => Report::Nbytes(cluster.nbytes_by_name(job)),
+            Query::Workers { after } => cluster.worker_reports(after),
+            Query::Progress { job } => {
+                Report::Progress(cluster.progress(job).into_iter().map(|(progress, _)| progress).collect())
+            }
+            Query::InState { state, job, limit } => cluster.tasks_in(state, job, limit),
+            Query::Graph { job, tasks_max } => Report::Graph(cluster.graph(job, tasks_max)),
+            Query::JobOutcomes => {
+                let with_outcomes = |summary: JobSummary| {
+                    let outcomes = cluster.jobs.job(summary.job).map(|job| job.outcomes).unwrap_or_default();
+                    (summary, outcomes)
+                };
+                Report::JobOutcomes(self.summaries().into_iter().map(with_outcomes).collect())
+            }
+            Query::FunctionOutcomes => Report::FunctionOutcomes(cluster.progress(None)),
+            Query::Failures { since } => Report::Failures(self.failure_history.page(since, self.term, cluster.now)),
         }
     }
+}
 
+impl ClusterState {
     pub(super) fn name_of(&self, task: TaskId) -> String {
         self.jobs.get(task).map_or_else(String::new, |record| self.kinds.name(record.kind))
     }

@@ -281,6 +281,9 @@ impl Scheduler {
             self.cluster.pool.add_output(*slot, task, nbytes);
         }
         self.cluster.jobs.set_state(task, StateData::Memory { nbytes, holders: holders.iter().copied().collect() });
+        if let Some(job) = self.cluster.jobs.job_mut(task.job) {
+            job.infer_successes(task.index);
+        }
         self.queue_replica_check(task);
         self.schedule_listing(task);
         self.cluster.announce(task, effects);

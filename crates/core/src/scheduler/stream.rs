@@ -14,6 +14,7 @@ use crate::task_stream::{StreamFailure, StreamPage, StreamWorker, TaskOutcome, T
 use crate::wire::ToClient;
 
 use super::cluster_state::ClusterState;
+use super::failure_history;
 use super::pool::{PoolSlot, PoolWorker};
 
 /// The number of records that are kept while no client is subscribed.
@@ -84,11 +85,10 @@ impl StreamRing {
         }
     }
 
-    fn add_failure(&mut self, failure: &TaskFailure) {
+    fn add_failure(&mut self, mut message: String) {
         if self.failures.len() >= FAILURES_MAX {
             self.failures.pop_front();
         }
-        let mut message = failure.to_string();
         message.truncate(message.floor_char_boundary(FAILURE_BYTES_MAX));
         self.failures.push_back(StreamFailure { number: self.end().saturating_sub(1), message });
     }
@@ -175,7 +175,7 @@ impl StreamRecorder {
     }
 
     /// Records the message of the task that was recorded last.
-    pub(super) fn record_failure(&mut self, failure: &TaskFailure) {
-        self.ring.add_failure(failure);
+    pub(super) fn record_failure(&mut self, failure: &TaskFailure, cluster: &ClusterState) {
+        self.ring.add_failure(failure_history::describe(failure, &cluster.pool));
     }
 }

@@ -183,6 +183,8 @@ impl Scheduler {
             stack.extend(waiting.map(|dependent| TaskId::new(task.job, *dependent)));
             if matches!(failure.cause, FailureCause::Cancelled) {
                 self.cluster.let_call_finish(task, effects);
+            } else if failure.task == task {
+                self.failure_history.add(&failure, self.cluster.now, &self.cluster.pool);
             }
             self.transition(task, StateData::Erred { failure: Arc::clone(&failure) }, effects);
             for input in inputs {

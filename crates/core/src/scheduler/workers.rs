@@ -332,7 +332,7 @@ impl Scheduler {
         }
         failure.node = self.cluster.pool.get(slot).map(|worker| worker.info.node);
         self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Failed, &self.cluster);
-        self.stream.record_failure(&failure);
+        self.stream.record_failure(&failure, &self.cluster);
         self.fail(task, Arc::new(failure), effects);
     }
 

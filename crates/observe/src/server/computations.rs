@@ -78,6 +78,8 @@ struct ErrorSummary {
     message: String,
     note: Option<String>,
     traceback: Vec<TracebackFrame>,
+    /// The exception that has led to this one. An earlier release does not send it.
+    cause: Option<Box<ErrorSummary>>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]

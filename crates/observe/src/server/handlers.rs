@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use starling_actors::ActorStatus;
+use starling_core::explain::Why;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::query::NbytesOf;
 use starling_core::task_state::TaskState;
@@ -24,6 +25,7 @@ use crate::api::{
 use crate::entities::{self, EntitiesView};
 use crate::metrics;
 use crate::source::{DashboardSource, SourceError};
+use crate::watcher::Watcher;
 
 /// The maximum number of tasks that a graph shows one by one.
 const GRAPH_TASKS_MAX: u32 = 2_000;
@@ -154,10 +156,21 @@ pub(super) async fn task(
             "this is not a task's id: write it as JOB.INDEX, such as 7.12",
         ));
     };
-    let explanation = server.watcher.source().explain(TaskId::new(JobId(job), index)).await?;
-    let text = explanation.to_string();
-    let view = ExplanationView { task: explanation.task.to_string(), name: explanation.name, text };
-    Ok(Json(view).into_response())
+    Ok(Json(explain(&server.watcher, TaskId::new(JobId(job), index)).await?).into_response())
+}
+
+/// Explains a task. One that the scheduler has forgotten may still be among the recent failures.
+async fn explain(watcher: &Watcher, task: TaskId) -> Result<ExplanationView, SourceError> {
+    let explanation = watcher.source().explain(task).await?;
+    let (text, traceback) = match &explanation.why {
+        Why::Erred(failure) => (explanation.to_string(), failure.cause.traceback().map(str::to_owned)),
+        Why::Forgotten if let Some(event) = watcher.failure_of(task).await => {
+            (format!("task {task} has been released after this failure:\n{}", event.text), event.traceback)
+        }
+        _ => (explanation.to_string(), None),
+    };
+    let text = watcher.with_node_names(&text);
+    Ok(ExplanationView { task: task.to_string(), name: explanation.name, text, traceback })
 }
 
 pub(super) async fn graph(
@@ -193,7 +206,15 @@ pub(super) async fn actor_metrics(
 
 pub(super) async fn entities(State(server): State<Arc<ServerState>>) -> Result<Json<EntitiesView>, SourceError> {
     let source = server.watcher.source();
-    Ok(Json(entities::view(&source.entities().await?.unwrap_or_default(), &source.status())))
+    let (overview, feeds) = match source.entities().await? {
+        Some(overview) => (overview, source.entity_feeds().await),
+        None => {
+            // A leader that does not answer reports no entities either. This query fails or times out then.
+            source.shares().await?;
+            Default::default()
+        }
+    };
+    Ok(Json(entities::view(&overview, feeds, &source.status())))
 }
 
 fn actor_view(actor: ActorStatus) -> ActorView {

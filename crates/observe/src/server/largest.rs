@@ -21,7 +21,7 @@ const OUTPUTS_MAX: u64 = 100_000;
 
 pub(super) async fn largest(State(server): State<Arc<ServerState>>) -> Result<Json<LargestView>, SourceError> {
     let source = server.watcher.source();
-    let workers = source.info().await?.workers;
+    let workers = source.workers().await?;
     if workers.iter().map(|worker| worker.outputs).sum::<u64>() > OUTPUTS_MAX {
         return Ok(Json(LargestView { outputs: Vec::new(), are_too_many: true }));
     }

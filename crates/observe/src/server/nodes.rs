@@ -40,6 +40,9 @@ pub(super) async fn logs(State(server): State<Arc<ServerState>>) -> Json<LogsVie
     }
     view.lines.sort_by_key(|line| line.at_ms);
     view.lines.drain(..view.lines.len().saturating_sub(LINES_MAX));
+    for line in &mut view.lines {
+        line.text = server.watcher.with_node_names(&line.text);
+    }
     Json(view)
 }
 

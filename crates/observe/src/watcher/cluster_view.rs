@@ -7,7 +7,7 @@ use starling_core::share::JobShare;
 use starling_core::wire::JobSummary;
 use starling_runtime::mesh::Role;
 
-use crate::api::{ClusterView, Counts, JobView, NodeView, WorkerView};
+use crate::api::{ClusterView, Counts, JobView, NodeView, Outcomes, TaskCounts, WorkerView};
 
 /// The view of a cluster's nodes, with its fault tolerance and any error from querying the scheduler.
 pub(super) fn of(status: &NodeStatus, losses: Vec<String>, problem: Option<String>) -> ClusterView {
@@ -32,6 +32,7 @@ pub(super) fn of(status: &NodeStatus, losses: Vec<String>, problem: Option<Strin
     let mut nodes: Vec<NodeView> = connected.chain(away.iter().map(|member| view(member, false))).collect();
     nodes.sort_by(|left, right| (&left.name, &left.node).cmp(&(&right.name, &right.node)));
     ClusterView {
+        is_stale: leader.is_none() || problem.is_some(),
         served_by: status.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         term: status.term.map_or(0, Term::number),
@@ -58,8 +59,17 @@ pub(super) fn known_tasks(job: &JobSummary) -> u64 {
 }
 
 /// The view of a job, without its per-function task counts.
-pub(super) fn job_view(job: &JobSummary, shares: &[JobShare]) -> JobView {
+pub(super) fn job_view(job: &JobSummary, outcomes: Outcomes, shares: &[JobShare]) -> JobView {
     let share = shares.binary_search_by_key(&job.job, |share| share.job).map(|index| shares[index]).unwrap_or_default();
+    let states = Counts {
+        waiting: job.waiting,
+        queued: job.queued,
+        no_worker: job.no_worker,
+        processing: job.processing,
+        memory: job.memory,
+        erred: job.erred,
+        released: job.released,
+    };
     JobView {
         name: job.name.clone(),
         has_client: job.has_client,
@@ -69,15 +79,7 @@ pub(super) fn job_view(job: &JobSummary, shares: &[JobShare]) -> JobView {
         // Rounded, because every change is sent to the viewers.
         threads: (share.threads * 10.0).round() / 10.0,
         run_us: share.run_us,
-        counts: Counts {
-            waiting: job.waiting,
-            queued: job.queued,
-            no_worker: job.no_worker,
-            processing: job.processing,
-            memory: job.memory,
-            erred: job.erred,
-            released: job.released,
-        },
+        counts: TaskCounts { states, outcomes },
         functions: Default::default(),
     }
 }

@@ -4,7 +4,7 @@ use crate::api::{Bars, EventView, Overview, Sample};
 
 /// The number of retained samples: ten minutes' worth.
 const SAMPLES_MAX: usize = 1_200;
-/// The number of retained events.
+/// The number of retained failures of tasks, and also that of other events, which failures thus do not displace.
 const EVENTS_MAX: usize = 300;
 /// The number of retained bars.
 const BARS_MAX: usize = 20_000;
@@ -12,7 +12,8 @@ const BARS_MAX: usize = 20_000;
 #[derive(Default)]
 pub(super) struct RecentHistory {
     history: Vec<Sample>,
-    events: Vec<EventView>,
+    failures: Vec<EventView>,
+    other_events: Vec<EventView>,
     bars: Bars,
 }
 
@@ -21,8 +22,7 @@ impl RecentHistory {
     pub(super) fn add(&mut self, sample: Sample, events: &[EventView], bars: &Bars) {
         self.history.push(sample);
         trim_front(&mut self.history, SAMPLES_MAX);
-        self.events.extend_from_slice(events);
-        trim_front(&mut self.events, EVENTS_MAX);
+        self.add_events(events);
         if self.bars.rows.is_empty() {
             self.bars.from_ms = bars.from_ms;
         }
@@ -36,11 +36,26 @@ impl RecentHistory {
         trim_front(&mut self.bars.rows, BARS_MAX);
     }
 
+    pub(super) fn add_events(&mut self, events: &[EventView]) {
+        for event in events {
+            let list = if event.task.is_some() { &mut self.failures } else { &mut self.other_events };
+            list.push(event.clone());
+        }
+        trim_front(&mut self.failures, EVENTS_MAX);
+        trim_front(&mut self.other_events, EVENTS_MAX);
+    }
+
+    /// The latest failure of a task.
+    pub(super) fn failure_of(&self, task: &str) -> Option<&EventView> {
+        self.failures.iter().rfind(|event| event.task.as_deref() == Some(task))
+    }
+
     /// Combines the history with this current state.
     pub(super) fn with_current(&self, current: &Overview) -> Overview {
         let mut overview = current.clone();
         overview.history.clone_from(&self.history);
-        overview.events.clone_from(&self.events);
+        overview.events = [&self.other_events[..], &self.failures].concat();
+        overview.events.sort_by_key(|event| event.at_ms);
         overview.bars.clone_from(&self.bars);
         overview
     }
@@ -56,7 +71,7 @@ fn trim_front<T>(list: &mut Vec<T>, max: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Bar;
+    use crate::api::{Bar, Level};
 
     #[test]
     fn bars_count_from_the_time_of_the_first() {
@@ -67,6 +82,16 @@ mod tests {
         }
         let begins: Vec<i64> = recent.bars.rows.iter().map(|bar| bar.2).collect();
         assert_eq!(begins, [7, 500_007]);
+    }
+
+    #[test]
+    fn failures_do_not_displace_other_events() {
+        let mut recent = RecentHistory::default();
+        let event = |task| EventView { at_ms: 0, level: Level::Error, text: String::new(), task, traceback: None };
+        recent.add_events(&[event(None)]);
+        recent.add_events(&vec![event(Some("7.12".to_owned())); 10 * EVENTS_MAX]);
+        let events = recent.with_current(&Overview::default()).events;
+        assert_eq!((events.len(), &events[0].task), (EVENTS_MAX + 1, &None));
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub(super) struct EndedTasks {
     pub(super) count: u64,
     /// The number of tasks that the scheduler has forgotten before they were read.
     pub(super) forgotten: u64,
+    /// The failures among them, without tracebacks.
     pub(super) failures: Vec<EventView>,
     /// True if records of other finished tasks may be missing.
     pub(super) is_after_gap: bool,

@@ -122,8 +122,8 @@ mod tests {
     #[test]
     fn the_first_page_shows_the_progress_of_jobs() {
         let lines = render_lines('1', &snapshot(), 100, 20);
-        let bar = "█".repeat(13) + &"░".repeat(7);
-        assert!(has_line(&lines, &["nightly", "(7)", &bar, "65/100", "5", "5"]), "{lines:#?}");
+        let bar = "█".repeat(5) + &"░".repeat(5);
+        assert!(has_line(&lines, &["nightly", "(7)", &bar, "50/100", "5", "5", "7", "3"]), "{lines:#?}");
     }
 
     #[test]

@@ -139,8 +139,8 @@ fn line(overview: &Overview) -> String {
     let threads: u32 = workers().map(|worker| worker.threads).sum();
     let rate = overview.history.last().map_or(0.0, |sample| sample.rate);
     let counts = || overview.jobs.values().map(|job| job.counts);
-    let remaining: u64 = counts().map(|counts| counts.unfinished()).sum();
-    let failed: u64 = counts().map(|counts| counts.erred).sum();
+    let remaining: u64 = counts().map(|counts| counts.states.unfinished()).sum();
+    let failed: u64 = counts().map(|counts| counts.outcomes.failed).sum();
     let memory = units::bytes(workers().map(|worker| worker.memory).sum());
     let on_disk = units::bytes(workers().map(|worker| worker.on_disk).sum());
     let leader =
@@ -154,7 +154,7 @@ fn line(overview: &Overview) -> String {
 
 #[cfg(test)]
 mod tests {
-    use starling_observe::api::{ClusterView, Counts, JobView, Sample, WorkerView};
+    use starling_observe::api::{ClusterView, Counts, JobView, Outcomes, Sample, TaskCounts, WorkerView};
 
     use super::*;
 
@@ -168,7 +168,9 @@ mod tests {
             memory_limit: 4 << 30,
             ..WorkerView::default()
         };
-        let counts = Counts { waiting: 30, processing: 5, memory: 60, erred: 5, ..Counts::default() };
+        let states = Counts { waiting: 30, processing: 5, memory: 50, erred: 15, ..Counts::default() };
+        let outcomes = Outcomes { succeeded: 50, failed: 5, cancelled: 7, never_ran: 3, unknown: 0 };
+        let counts = TaskCounts { states, outcomes };
         let functions = [("my::count".to_owned(), counts)].into();
         let job = JobView { name: "nightly".to_owned(), counts, functions, ..JobView::default() };
         let overview = Overview {

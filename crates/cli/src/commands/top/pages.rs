@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use ratatui::layout::Constraint;
 use ratatui::style::Color;
 use ratatui::text::{Line, Span};
-use starling_observe::api::{Counts, Level, Overview, WorkerView};
+use starling_observe::api::{Level, Overview, TaskCounts, WorkerView};
 
 use super::MetricsSnapshot;
 use super::draw::Colours;
@@ -14,8 +14,10 @@ use super::view::{Page, Sorting};
 use crate::text::table_format::sanitize;
 use crate::text::units;
 
-/// The width of a progress or memory bar.
+/// The width of a memory bar.
 const BAR_WIDTH: usize = 20;
+/// The width of a progress bar, with which the jobs fit into 80 columns.
+const PROGRESS_WIDTH: usize = 10;
 /// The maximum number of notes.
 const NOTES_MAX: usize = 5;
 
@@ -70,32 +72,37 @@ type PageParts = (Vec<(&'static str, Constraint)>, Vec<TableRow>, Vec<Line<'stat
 
 fn jobs(overview: &Overview, colours: Colours) -> PageParts {
     let columns = vec![
-        ("JOB", Constraint::Min(16)),
-        ("PROGRESS", Constraint::Length(BAR_WIDTH as u16)),
-        ("DONE", Constraint::Length(17)),
+        ("JOB", Constraint::Min(14)),
+        ("PROGRESS", Constraint::Length(PROGRESS_WIDTH as u16)),
+        ("DONE", Constraint::Length(15)),
         ("RUNNING", Constraint::Length(8)),
-        ("FAILED", Constraint::Length(8)),
+        ("FAILED", Constraint::Length(7)),
+        ("CANCELLED", Constraint::Length(10)),
+        ("NEVER RAN", Constraint::Length(10)),
     ];
-    let line = |name: String, counts: &Counts| {
-        let done = counts.memory + counts.released + counts.erred;
-        let total = done + counts.unfinished();
-        let failed = colours.of(Color::Red, counts.erred > 0);
+    let line = |name: String, TaskCounts { states, outcomes }: &TaskCounts| {
+        let (done, total) = (outcomes.succeeded, outcomes.total() + states.unfinished());
+        let failed = colours.of(Color::Red, outcomes.failed > 0);
         vec![
             Line::from(name),
-            Line::from(bar(done, total)),
+            Line::from(bar(done, total, PROGRESS_WIDTH)),
             Line::from(format!("{done}/{total}")),
-            Line::from(counts.processing.to_string()),
-            Line::from(Span::styled(counts.erred.to_string(), failed)),
+            Line::from(states.processing.to_string()),
+            Line::from(Span::styled(outcomes.failed.to_string(), failed)),
+            Line::from(outcomes.cancelled.to_string()),
+            Line::from(outcomes.never_ran.to_string()),
         ]
     };
     let entries = overview.jobs.iter().map(|(id, job)| {
         let name = if job.name.is_empty() { format!("job {id}") } else { format!("{} ({id})", sanitize(&job.name)) };
         let sort_keys = vec![
             text(&name),
-            number(job.counts.unfinished()),
-            number(job.counts.memory + job.counts.released),
-            number(job.counts.processing),
-            number(job.counts.erred),
+            number(job.counts.states.unfinished()),
+            number(job.counts.outcomes.succeeded),
+            number(job.counts.states.processing),
+            number(job.counts.outcomes.failed),
+            number(job.counts.outcomes.cancelled),
+            number(job.counts.outcomes.never_ran),
         ];
         let functions = job.functions.iter().map(|(name, counts)| line(format!("  {}", sanitize(name)), counts));
         TableRow { sort_keys, lines: std::iter::once(line(name, &job.counts)).chain(functions).collect() }
@@ -166,7 +173,7 @@ fn memory(snapshot: &MetricsSnapshot, colours: Colours) -> PageParts {
         let cells = vec![
             name_of(worker, colours),
             Line::from(units::bytes(worker.memory)),
-            Line::from(bar(worker.memory, worker.memory_limit)),
+            Line::from(bar(worker.memory, worker.memory_limit, BAR_WIDTH)),
             Line::from(limit),
             Line::from(units::bytes(worker.on_disk)),
             Line::from(worker.outputs.to_string()),
@@ -196,13 +203,13 @@ fn name_of(worker: &WorkerView, colours: Colours) -> Line<'static> {
 }
 
 /// A bar filled to `part / total`. Empty if `total` is 0.
-fn bar(part: u64, total: u64) -> String {
+fn bar(part: u64, total: u64, width: usize) -> String {
     if total == 0 {
         return String::new();
     }
-    let filled = (part as f64 / total as f64 * BAR_WIDTH as f64) as usize;
-    let filled = filled.min(BAR_WIDTH);
-    "█".repeat(filled) + &"░".repeat(BAR_WIDTH - filled)
+    let filled = (part as f64 / total as f64 * width as f64) as usize;
+    let filled = filled.min(width);
+    "█".repeat(filled) + &"░".repeat(width - filled)
 }
 
 #[cfg(test)]
@@ -238,6 +245,6 @@ mod tests {
 
     #[test]
     fn a_bar_is_never_too_long() {
-        assert_eq!(bar(9, 3).chars().count(), BAR_WIDTH);
+        assert_eq!(bar(9, 3, BAR_WIDTH).chars().count(), BAR_WIDTH);
     }
 }

@@ -34,7 +34,7 @@ fn with_labels(nthreads: &[u32]) -> Env {
 
 /// The names in the progress of job 0, each with its number of tasks.
 fn progress(env: &Env) -> Vec<(String, u64)> {
-    let Report::Progress(functions) = env.scheduler.cluster.report(&Query::Progress { job: Some(JobId(0)) }) else {
+    let Report::Progress(functions) = env.scheduler.report(&Query::Progress { job: Some(JobId(0)) }) else {
         panic!("not the progress");
     };
     let tasks = |states: &[(_, u64)]| states.iter().map(|(_, count)| count).sum::<u64>();
@@ -79,8 +79,7 @@ fn assignment_carries_the_function_id() {
 
 #[test]
 fn the_nodes_of_a_grouped_graph_are_labels() {
-    let Report::Graph(graph) = with_labels(&[]).scheduler.cluster.report(&Query::Graph { job: JobId(0), tasks_max: 1 })
-    else {
+    let Report::Graph(graph) = with_labels(&[]).scheduler.report(&Query::Graph { job: JobId(0), tasks_max: 1 }) else {
         panic!("not a graph");
     };
     assert_eq!(graph.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["load", "clean", "work"]);

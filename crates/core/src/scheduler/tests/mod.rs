@@ -19,6 +19,7 @@ mod input_sets;
 mod labels;
 mod lifetime;
 mod listing;
+mod outcomes;
 mod parts;
 mod persisted_outputs;
 mod pins;

@@ -13,7 +13,7 @@ fn without_workers() -> Env {
 }
 
 fn run_query(env: &Env, query: Query) -> Report {
-    env.scheduler.cluster.report(&query)
+    env.scheduler.report(&query)
 }
 
 #[test]
