@@ -153,6 +153,11 @@ impl HandlerStats {
 
     /// Notes the end of a handler.
     pub(crate) fn finish(&self, sample: Option<Sample>) {
+        self.record(sample.map(|sample| (sample.elapsed(), u64::from(sample.weight))));
+    }
+
+    /// Counts a message. A timed one has its handling time, and the number of messages that it stands for.
+    pub(crate) fn record(&self, timed: Option<(Duration, u64)>) {
         let add = |counter: &AtomicU64, amount: u64| {
             if !self.is_concurrent {
                 // Only the actor's thread writes, so the counters need no atomic addition.
@@ -162,8 +167,7 @@ impl HandlerStats {
             }
         };
         add(&self.handled, 1);
-        let Some(sample) = sample else { return };
-        let (elapsed, weight) = (sample.elapsed(), u64::from(sample.weight));
+        let Some((elapsed, weight)) = timed else { return };
         let bucket = HandlingTimes::BOUNDS.partition_point(|bound| *bound < elapsed);
         add(&self.counts[bucket], weight);
         add(&self.sum_us, elapsed.as_micros() as u64 * weight);
