@@ -287,6 +287,8 @@ OPTIONAL = [
             "crates/page",
             "python/starling/_computations/publishing.py",
             "python/starling/_protocol/public_tracebacks.py",
+            "python/starling/_worker/profiler.py",
+            "crates/pyhost/src/profile.rs",
             "starling/tests/dashboard",
         ),
     ),

@@ -127,7 +127,8 @@ function measure(data: Overview) {
   for (const id of progress.keys()) if (!data.jobs[id]) progress.delete(id);
   for (const [id, job] of Object.entries(data.jobs)) {
     const points = progress.get(id) ?? [];
-    points.push({ at: data.at_ms, done: job.counts.succeeded });
+    // A scheduler of release 0.5.0 reports the tasks that it has released as unknown.
+    points.push({ at: data.at_ms, done: job.counts.succeeded + job.counts.unknown });
     while (points.length > 2 && points[0]!.at < data.at_ms - SPEED_MS) points.shift();
     progress.set(id, points);
   }

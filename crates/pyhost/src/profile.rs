@@ -37,16 +37,18 @@ inventory::submit! { ForeignTasks { task: &PYTHON, sample } }
 fn sample(node: NodeId, duration: Duration) -> Vec<ProfileStack> {
     let Ok(host) = PythonHost::get() else { return Vec::new() };
     let processes = host.processes_on(node);
-    let request_profile =
-        |process: &Arc<Process>| process.profiles().is_some_and(|mut socket| socket.request_profile(duration).is_ok());
-    let sampling: Vec<&Arc<Process>> = processes.iter().filter(|process| request_profile(process)).collect();
+    let requests: Vec<(&Arc<Process>, u64)> = processes
+        .iter()
+        .filter_map(|process| Some((process, process.profiles()?.request_profile(duration).ok()?)))
+        .collect();
     let ends_at = Instant::now() + duration;
     let mut stacks = Vec::new();
-    for process in sampling {
-        if let Some(table) = process.profiles().and_then(|mut socket| socket.read_response(ends_at + RESPONSE_TIMEOUT))
-        {
+    for (process, request_id) in requests {
+        // After another request, silence no longer shows that the process holds the GIL.
+        let Some(mut socket) = process.profiles().filter(|socket| socket.request_id == request_id) else { continue };
+        if let Some(table) = socket.read_response(ends_at + RESPONSE_TIMEOUT) {
             stacks.extend(table.into_stacks());
-        } else if let Some((task, started_at)) = task_holding_gil(process) {
+        } else if let Some((task, started_at)) = task_holding_gil(process, &processes) {
             let samples = ends_at.saturating_duration_since(started_at).min(duration).as_millis() / SAMPLE_MS;
             stacks.extend((samples > 0).then(|| ProfileStack::of_unsampled(task, samples as u64)));
         }
@@ -54,8 +56,13 @@ fn sample(node: NodeId, duration: Duration) -> Vec<ProfileStack> {
     stacks
 }
 
-/// The running task of a process that has not answered, and its start. `None` if the process is paused.
-fn task_holding_gil(process: &Process) -> Option<(TaskId, Instant)> {
+/// The running task of a process that has not answered, and its start. `None` if the process is paused, or if
+/// another task shares its GIL and may be the holder.
+fn task_holding_gil(process: &Process, all: &[Arc<Process>]) -> Option<(TaskId, Instant)> {
+    let busy_threads = all.iter().filter(|other| other.is_thread() && other.is_busy()).count();
+    if process.is_overlapping() || (process.is_thread() && busy_threads > 1) {
+        return None;
+    }
     let is_paused = process.worker.memory.as_ref().is_some_and(|memory| memory.is_paused());
     let latest_start = *process.latest_start.lock();
     latest_start.filter(|_| process.is_busy() && process.is_alive() && !is_paused)
@@ -74,7 +81,7 @@ pub(crate) fn inspect(host: &PythonHost, node: NodeId, query: &str) -> Value {
     for (process, mut socket) in sockets {
         if let Some(body) = socket.read_body(deadline) {
             answers.extend(serde_json::from_slice::<Value>(&body).ok());
-        } else if lists_unsampled && let Some((task, started_at)) = task_holding_gil(process) {
+        } else if lists_unsampled && let Some((task, started_at)) = task_holding_gil(process, &processes) {
             answers.push(json!({"task": task.to_string(), "seconds": started_at.elapsed().as_secs_f64()}));
         }
     }
@@ -104,9 +111,11 @@ impl ProfileSocket {
         self.read_body(Instant::now() + RESPONSE_TIMEOUT)
     }
 
-    fn request_profile(&mut self, duration: Duration) -> io::Result<()> {
+    /// Returns the id of the request.
+    fn request_profile(&mut self, duration: Duration) -> io::Result<u64> {
         let ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-        self.request(Kind::Profile, &ms.to_le_bytes())
+        self.request(Kind::Profile, &ms.to_le_bytes())?;
+        Ok(self.request_id)
     }
 
     fn request(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {

@@ -68,6 +68,9 @@ class Publisher:
         described, nbytes = [], 0
         for computation in computations:
             description = _describe(computation)
+            if description["error"] and nbytes + len(json.dumps(description)) > _MESSAGE_BYTES_MAX:
+                # The failure itself matters more than its causes.
+                description["error"]["cause"] = None
             if nbytes + (size := len(json.dumps(description))) <= _MESSAGE_BYTES_MAX:
                 described.append(description)
                 nbytes += size

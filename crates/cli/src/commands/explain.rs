@@ -67,20 +67,23 @@ async fn explain_task(cluster: &Cluster, task: TaskId) -> Result<String, CliErro
 }
 
 async fn explain_job(cluster: &Cluster, job: JobId) -> Result<String, CliError> {
-    let jobs = cluster.jobs().await?;
+    let jobs = cluster.job_outcomes().await?;
     // This command's own job is not listed.
-    let summary = jobs.iter().find(|summary| summary.job == job && job != cluster.job());
-    let summary = summary.ok_or(CliError::UnknownJob(job))?;
+    let listed = jobs.iter().find(|(summary, _)| summary.job == job && job != cluster.job());
+    let (summary, outcomes) = listed.ok_or(CliError::UnknownJob(job))?;
     let mut text = format!(
-        "job {} ({}): {} without a worker, {} queued, {} running, {} waiting, {} done, {} failed",
+        "job {} ({}): {} without a worker, {} queued, {} running, {} waiting, {} done, {} failed, {} cancelled, \
+         {} never ran",
         job.0,
         summary.name,
         summary.no_worker,
         summary.queued,
         summary.processing,
         summary.waiting,
-        summary.memory,
-        summary.erred
+        outcomes.succeeded,
+        outcomes.failed,
+        outcomes.cancelled,
+        outcomes.never_ran
     );
     let mut sections = vec![
         ("stuck, since no worker may run them", examples(cluster, job, TaskState::NoWorker).await?),
