@@ -21,7 +21,7 @@ def _rows(session: Session, workers: list[dict[str, Any]], **query: Any) -> Iter
     """The address of each worker, and the answers of its processes."""
     answers = session.rpc("inspect", workers=[worker["id"] for worker in workers], query=query)
     for worker, processes in zip(workers, answers, strict=True):
-        rows = []
+        rows: list[Any] = []
         for answer in processes:
             rows += _unsampled_rows(session, answer, query) if isinstance(answer, dict) else answer
         yield worker["address"], rows
