@@ -92,13 +92,13 @@ impl Address {
                 }
                 let permit = place.keep_during_backpressure(pin!(target.acquire(waits))).await;
                 let permit = permit.ok_or_else(|| self.link_error(&target))?;
-                let send = |payload: &mut Vec<u8>| self.tell_remote::<M>(&target, payload);
+                let send = |payload: &[u8]| self.tell_remote::<M>(&target, payload);
                 let attempt = try_send(&target, message.as_ref().ok_or_else(|| self.stopped_error())?, send)?;
                 match attempt {
                     Attempt::Sent(outcome) => outcome?,
-                    Attempt::NoRoom(mut payload) => {
+                    Attempt::NoRoom(payload) => {
                         place.keep_during_backpressure(Box::pin(target.wait_for_room(waits, &payload))).await;
-                        send(&mut payload)?;
+                        send(&payload)?;
                     }
                 }
                 permit.forget();
@@ -123,7 +123,7 @@ impl Address {
             Ok(Route::Remote(target)) => match target.window.try_acquire() {
                 Ok(_) if target.is_congested() => Err(full_error()),
                 Ok(permit) => {
-                    let send = |payload: &mut Vec<u8>| {
+                    let send = |payload: &[u8]| {
                         if target.bytes.try_admit(payload) {
                             self.tell_remote::<M>(&target, payload)
                         } else {
@@ -147,7 +147,7 @@ impl Address {
     }
 
     /// The caller has acquired a permit of the actor's window, and room for the payload.
-    fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &mut Vec<u8>) -> Result<(), RemoteError> {
+    fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &[u8]) -> Result<(), RemoteError> {
         target.tell(&MessageType::of::<M>(), payload, self.trace::<M>().as_ref()).map_err(
             |not_sent| match not_sent {
                 NotSent::LinkLost(lost) => self.node_lost_error(lost),
@@ -232,13 +232,13 @@ impl Address {
                 let permit = place.keep_during_backpressure(pin!(target.acquire(waits))).await;
                 let permit = permit.ok_or_else(|| self.link_error(&target))?;
                 let Some(request) = message.take() else { return Err(self.stopped_error()) };
-                let send = |payload: &mut Vec<u8>| target.ask(&MessageType::of::<M>(), payload, trace);
+                let send = |payload: &[u8]| target.ask(&MessageType::of::<M>(), payload, trace);
                 let attempt = try_send(&target, &request, send)?;
                 let sent = match attempt {
                     Attempt::Sent(sent) => sent,
-                    Attempt::NoRoom(mut payload) => {
+                    Attempt::NoRoom(payload) => {
                         place.keep_during_backpressure(Box::pin(target.wait_for_room(waits, &payload))).await;
-                        send(&mut payload)
+                        send(&payload)
                     }
                 };
                 let reply_rx = match sent {
@@ -309,19 +309,15 @@ enum Attempt<R> {
 fn try_send<M: RemoteMessage, R>(
     target: &RemoteTarget,
     message: &M,
-    send: impl FnOnce(&mut Vec<u8>) -> R,
+    send: impl FnOnce(&[u8]) -> R,
 ) -> Result<Attempt<R>, RemoteError> {
     with_encoded(message, |payload| {
-        if target.bytes.try_admit(payload) {
-            Attempt::Sent(send(payload))
-        } else {
-            Attempt::NoRoom(std::mem::take(payload))
-        }
+        if target.bytes.try_admit(payload) { Attempt::Sent(send(payload)) } else { Attempt::NoRoom(payload.to_vec()) }
     })
 }
 
 /// Encodes a message and passes the bytes to `send`, unless they exceed the limit.
-fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&mut Vec<u8>) -> R) -> Result<R, RemoteError> {
+fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R) -> Result<R, RemoteError> {
     thread_local! {
         /// A buffer that all messages of this thread reuse.
         static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -337,7 +333,7 @@ fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&mut Vec<u8>
     if buffer.len() > MESSAGE_BYTES_MAX {
         return Err(RemoteError::TooLarge { size: buffer.len() as u64, max: MESSAGE_BYTES_MAX as u64 });
     }
-    let sent = send(&mut buffer);
+    let sent = send(&buffer);
     if buffer.capacity() <= SCRATCH_BYTES_MAX {
         SCRATCH.set(buffer);
     }
