@@ -9,6 +9,10 @@ use crate::protocol::wire::NoReply;
 
 /// The tells of one sender between two flushes. Their receipts hold the batch, and so does the previous batch. So it is
 /// dropped when all tells up to its flush are settled, in whatever order their handlers end.
+///
+/// The sender and the actor write its reference count for each tell, and read `flow` several times. The alignment puts the
+/// two on different cache lines.
+#[repr(align(64))]
 pub(crate) struct TellBatch<F> {
     pub(crate) flow: F,
     /// The number of earlier batches.
