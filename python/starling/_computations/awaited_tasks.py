@@ -1,4 +1,8 @@
-"""Counts futures of `submit` for a bar. They belong to no computation, so a slow wait for them gets an unlisted one."""
+"""Counts the tasks behind futures of `submit`, so that a slow wait for them can show a progress bar.
+
+The bar shows computations, and these futures belong to none. So the wait gets an *unlisted* computation, which appears
+neither in the history nor on the dashboard.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from starling._core.task import ERROR, FINISHED, PENDING, Task
 
 
 def start_counting(tasks: Sequence[Task], started_at: float, earlier_finished: int = 0) -> LiveComputation:
-    """Counts these tasks and all that they depend on, until the caller ends the result."""
+    """Returns an unlisted computation that counts the tasks and their dependencies. The caller must end it."""
     session = tasks[0]._session
     log = ComputationLog.of(session)
     computation = log.create("map", CallSite("", 0, "", None), is_blocking=True)
@@ -26,7 +30,7 @@ def start_counting(tasks: Sequence[Task], started_at: float, earlier_finished: i
 
 
 def outcome_of(tasks: Sequence[Task]) -> Outcome | None:
-    """`None` while one is pending."""
+    """Returns the combined outcome of the tasks, or `None` while any task is pending."""
     statuses = {task.status for task in tasks}
     if PENDING in statuses:
         return None

@@ -1,4 +1,8 @@
-"""`Bar`: the automatic progress bar of one blocking call. The call's own thread draws it, between its waits."""
+"""`Bar`: the automatic progress bar of one blocking call.
+
+The calling thread draws the bar itself, by waking up from its wait at intervals. So no extra thread writes to the
+screen, and a call that ends within `DELAY_SECONDS` draws no bar.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ if TYPE_CHECKING:
 DELAY_SECONDS: Final = 2.0
 _REDRAW_SECONDS: Final = 0.5
 _FINAL_COUNTS_SECONDS: Final = 1.0
-"""How long a result may wait for the counts of its line. There are none during an election."""
+"""How long a result may be delayed to fetch the counts for the summary line. No counts arrive during an election."""
 _SETTING: Final = "starling.progress"
 _IS_ON: Final = {
     **dict.fromkeys(("none", "true", "on", "yes", "1"), True),
@@ -32,11 +36,11 @@ _IS_ON: Final = {
 
 
 class Bar:
-    """It shows a computation of the call itself, or else those to which the awaited tasks belong."""
+    """Shows the progress of the call's own computation, or else of the computations of the awaited tasks."""
 
     _has_drawn = False
     _earlier: frozenset[LiveComputation] = frozenset()
-    """Those for whose results the shown computations have waited, such as a `persist`."""
+    """The computations whose results the shown computations have waited for, such as an earlier `persist`."""
     _unlisted: LiveComputation | None = None
     """Counts the awaited tasks, if some belong to no computation."""
 
@@ -50,7 +54,7 @@ class Bar:
 
     @property
     def is_active(self) -> bool:
-        """False on the threads that have inherited it, and after its call."""
+        """False after the call has ended, and on other threads, which may inherit the bar with the context."""
         return self._thread == threading.get_ident() and (self._own is None or self._own.ended_at is None)
 
     def wait(self, event: threading.Event | Latch, timeout: float | None) -> bool:
@@ -98,13 +102,13 @@ class Bar:
         return self._add_earlier()
 
     def _add_earlier(self) -> bool:
-        """True if there is anything to show."""
+        """Includes the computations that produce the inputs. Returns whether there is anything to show."""
         for computation in self._computations:
             self._earlier |= computation.earlier.difference(self._computations)
         return bool(self._computations)
 
     def close(self, find_files: FileFinder | None = None) -> None:
-        """Leaves one line if the computations have ended, and otherwise nothing."""
+        """Replaces the bar by a summary line if the computations have ended, and otherwise erases it."""
         self._thread, tasks, self._tasks = 0, self._tasks, ()
         if self._unlisted is not None:
             from starling._computations.awaited_tasks import outcome_of
@@ -125,7 +129,7 @@ class Bar:
             return screen.finish(None, None)
         # Ctrl-C may end the wait below.
         screen.release()
-        # After Ctrl-C, the user waits for nothing.
+        # After Ctrl-C, do not make the user wait for the final counts.
         for log in {each.log for each in computations if each.outcome != "cancelled" and each.number_field}:
             log.monitor.refresh(_FINAL_COUNTS_SECONDS)
         advice = None if find_files is None else _advise(computations[0], find_files)
@@ -137,7 +141,7 @@ class Bar:
 
 
 def computations_of(tasks: Iterable[Task]) -> set[LiveComputation] | None:
-    """Those of the pending tasks. `None` if one of them belongs to none."""
+    """Returns the computations of the tasks, or `None` if a pending task belongs to no computation."""
     found: set[LiveComputation] = set()
     for task in tasks:
         # A task that two computations have returned is counted by the first.

@@ -1,4 +1,8 @@
-"""Finds the line of the user's program that has started a computation."""
+"""Finds the line of the user's program that has started a computation.
+
+That line, such as `analysis.py:12`, is the computation's name. The call usually reaches Starling through libraries such
+as Dask and xarray, so their frames are skipped.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +14,11 @@ import types
 from typing import Final, NamedTuple
 
 _LIBRARIES: Final = frozenset(("starling", "dask", "distributed", "xarray"))
-"""These may also be installed from a source tree."""
+"""The packages that are also recognized by name, since they may be installed from a source tree."""
 _PACKAGE_FOLDERS: Final = frozenset(("site-packages", "dist-packages"))
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
 _FOREIGN_PREFIXES: Final = (_STANDARD_LIBRARY, "<frozen ", "<timed ", "<magic-timeit>")
-"""IPython's `%time` and `%timeit` compile their code under the last two names. The cell that has them says more."""
+"""IPython's `%time` and `%timeit` compile their code under the last two names. The enclosing cell is a better name."""
 _MARIMO_CELL: Final = re.compile(r"__marimo__cell_(\w+?)_\.py")
 _FILES_MAX: Final = 1024
 
@@ -24,7 +28,7 @@ class CallSite(NamedTuple):
     line: int
     function: str
     cell: str | None
-    """IPython's name of the file, which changes when the cell runs again."""
+    """IPython's name for the cell, such as `In[3]`, which changes when the cell runs again."""
 
     @property
     def name(self) -> str:
@@ -35,8 +39,11 @@ class CallSite(NamedTuple):
 
 
 def find_call_site() -> CallSite:
-    """The innermost call outside installed packages. If the program is itself installed, or runs on a thread of a
-    library, it is the innermost call outside Starling and the libraries that it serves."""
+    """Returns the innermost call outside installed packages.
+
+    If the program is itself installed, or runs on a thread of a library, the stack has no such call. The result is then
+    the innermost call outside Starling, Dask, distributed and xarray.
+    """
     frame: types.FrameType | None = sys._getframe(1)
     installed = None
     while frame is not None:

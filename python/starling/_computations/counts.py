@@ -1,6 +1,8 @@
-"""`Counts`: a report of the companion's tally, and what follows from it.
+"""`Counts`: the task counts and run times of a computation, and the estimate of its remaining time.
 
-`crates/pyhost/src/session/tallies/` makes the reports.
+The sidecar process reports raw counters by task label (see `crates/pyhost/src/session/tallies/`). This module turns the
+labels into names that the user recognizes, and leaves out housekeeping tasks, so that the counts describe the work on
+the user's data.
 """
 
 from __future__ import annotations
@@ -18,9 +20,9 @@ _STAGE_LABEL: Final = re.compile(r"(?:.* :: )?\d+ (.+)")
 """The statement and the number of a query's stage precede its steps. The statement is source text, and is dropped."""
 _RUST_FUNCTION: Final = re.compile(r"starling\w*(?:::\w+)*::(\w+)")
 _GENERATED_COLUMNS: Final = re.compile(r" (?:on|by) col\d+(?:(?:, | = )col\d+)*(?![^,])")
-"""The names that a data frame's columns have in its query, and that its user has never seen."""
+"""Matches the column names that are generated for a DataFrame's query, which the user has never seen."""
 _PLAIN_STAGE: Final = "compute"
-"""The label of a stage that only selects rows and columns. It would read as the name of the user's call."""
+"""The label of a stage that only selects rows and columns. It is renamed, since it looks like the user's call."""
 _FINALIZE_SUFFIX: Final = "-hlgfinalizecompute"
 _OTHER_FUNCTIONS: Final = "other functions"
 _CHORE_FUNCTIONS: Final = frozenset(
@@ -30,14 +32,16 @@ _CHORE_FUNCTIONS: Final = frozenset(
         *("create_markers", "find_removed_markers", "publish", "finish", "remove", "remove_files", "remove_objects"),
     )
 )
-"""The engine's tasks that inspect files, prepare a plan, or commit a write. They do no work on data."""
+"""The SQL engine's housekeeping tasks, which inspect files, prepare a plan, or commit a write."""
 _CHORE_LABELS: Final = ("list files", "read schemas of files", "read statistics of files", "measure outputs")
 _FINAL_STEPS_MIN: Final = 3
 _FINAL_STEPS_SHARE: Final = 0.25
-"""So many of Dask's own tasks, or this share of all tasks, are taken for free while their functions have not run."""
+"""This number of Dask's own tasks, or this share of all tasks, is assumed to take no time while their functions have
+not been timed."""
 _OVERDUE_FACTOR: Final = 2
 _OVERDUE_SECONDS: Final = 2.0
-"""If no task has ended for that many of the longest mean run time plus this, the means no longer tell anything."""
+"""The estimate is dropped if no task has ended for `_OVERDUE_FACTOR` times the longest mean run time plus this time,
+since the means are then evidently wrong."""
 _ROUND_SHARE_MIN: Final = 0.02
 """A task that is still running has at least this share of its time left."""
 
@@ -45,7 +49,7 @@ _ROUND_SHARE_MIN: Final = 0.02
 class TimeLeft(NamedTuple):
     seconds: float
     is_lower_bound: bool
-    """True if a function of the user's has not run yet."""
+    """True if one of the user's functions has not run yet, so that its run time is unknown."""
 
 
 @dataclasses.dataclass
@@ -54,12 +58,12 @@ class FunctionCounts:
     finished: int = 0
     failed: int = 0
     assigned: int = 0
-    """The tasks that workers have now, in a sample."""
+    """The number of tasks that are assigned to workers now, according to a sample."""
     seconds: float = 0.0
     timed: int = 0
-    """The finished tasks that `seconds` is of."""
+    """The number of finished tasks whose run times `seconds` includes."""
     in_chain: int = 0
-    """The remaining tasks on the longest chain of dependencies."""
+    """The number of remaining tasks on the longest chain of dependencies."""
     is_users: bool = False
 
     @property
@@ -83,12 +87,12 @@ class FunctionCounts:
 
 @dataclasses.dataclass
 class Counts:
-    """The tasks of one or more computations. A thread that has shared this object changes it no more."""
+    """The task counts of one or more computations. The object must not be changed once other threads can see it."""
 
     functions: dict[str, FunctionCounts] = dataclasses.field(default_factory=dict)
     total: FunctionCounts = dataclasses.field(default_factory=FunctionCounts)
     span_seconds: float = 0.0
-    """From the start of the first counted task to the end of the last."""
+    """The time from the start of the first counted task to the end of the last."""
     is_exact: bool = True
     end_ages: tuple[float, ...] = ()
     """The seconds since the latest tasks have ended, the earliest first."""
@@ -100,8 +104,11 @@ class Counts:
 
     @classmethod
     def of_report(cls, report: Mapping[str, Any] | None, users_labels: Collection[str] | None = ()) -> Counts:
-        """A computation without tasks has no report, and that of an earlier release lacks some fields. With `None`, all
-        functions are the user's."""
+        """Parses a report of the sidecar process.
+
+        A computation without tasks has no report, and a report from an earlier release lacks some fields. If
+        `users_labels` is `None`, all functions count as the user's.
+        """
         if report is None:
             return cls()
         counts = cls(span_seconds=report["span_us"] / 1e6, is_exact=not report["has_gap"], job=report.get("job"))
@@ -141,18 +148,21 @@ class Counts:
         return tuple(sorted(times, key=lambda function: function.seconds, reverse=True))
 
     def running_function(self) -> str | None:
-        """The one of which the workers have the most tasks."""
+        """Returns the function with the most tasks that are assigned to workers."""
         assigned = {name: function.assigned for name, function in self.functions.items() if function.assigned}
         return max(assigned, key=assigned.__getitem__, default=None)
 
     def estimate_seconds_left(self, age_seconds: float = 0.0) -> float | None:
-        """`None` also if only a lower bound is known."""
+        """Returns the estimated time left, or `None` if it is unknown or only a lower bound is known."""
         left = self.estimate_time_left(age_seconds)
         return None if left is None or left.is_lower_bound else left.seconds
 
     def estimate_time_left(self, age_seconds: float = 0.0) -> TimeLeft | None:
-        """The remaining tasks at their functions' mean run times: on the busy threads, or along the longest chain if
-        that takes longer. `age_seconds` is the age of these counts."""
+        """Estimates the time left, assuming that each remaining task takes the mean run time of its function.
+
+        The estimate is the time to run these tasks on the busy threads, or the time along the longest chain of
+        dependencies if that is longer. `age_seconds` is the age of these counts.
+        """
         measured = [function for function in self.functions.values() if function.remaining > 0 and function.timed]
         unmeasured = [function for function in self.functions.values() if function.remaining > 0 and not function.timed]
         if not (measured and self.is_exact and self.span_seconds and self.total.seconds):
@@ -170,12 +180,12 @@ class Counts:
         on_threads = self._seconds_on_threads(measured_tasks, mean, end_ages)
         chain = sum(function.in_chain * function.mean_seconds for function in measured)
         if len(measured) > 1:
-            # The mean of several functions hides that the slowest one takes its own time.
+            # An average over several functions hides that a task of the slowest function still needs its full time.
             chain = max(chain, longest_task)
         return TimeLeft(max(on_threads, chain - min(silence, longest_task)), is_lower_bound)
 
     def _seconds_on_threads(self, tasks: int, mean: float, end_ages: list[float]) -> float:
-        """The threads take tasks in turns, and each has begun its present one when it ended the one before."""
+        """Estimates the time for the tasks if they run in rounds, and each thread starts a task when it ends one."""
         threads = self._count_busy_threads()
         slots = max(1, round(threads))
         round_seconds = mean * slots / threads
@@ -189,8 +199,11 @@ class Counts:
         )
 
     def _count_busy_threads(self) -> float:
-        """The finished tasks tell too few, since each thread may also be in the middle of one. So it is all threads of
-        the cluster, unless those would have finished more."""
+        """Estimates how many threads work on the computation.
+
+        The finished tasks alone give too low a number, since each thread may also be in the middle of a task. So all
+        threads of the cluster are assumed to be busy, unless that many threads would have finished more work by now.
+        """
         busy_seconds = self.total.seconds + self.chore_seconds
         proven = busy_seconds / self.span_seconds
         possible = min(self.cluster_threads, self.total.timed + self.total.assigned)

@@ -1,7 +1,7 @@
-"""What the methods that start or await computations call.
+"""The functions through which the client's methods start computations and wait for them.
 
 These are functions, and not context managers: Ctrl-C can skip the exit of a `with` statement, but not a `finally` whose
-first call is into C. A task's own calls are no computations, and have no bar.
+first call is into C. Calls made inside a task are not computations, and have no progress bar.
 """
 
 from __future__ import annotations
@@ -31,10 +31,11 @@ _T = TypeVar("_T")
 def run_computation(
     session: Session, kind: Kind, call: Callable[[], _T], is_blocking: bool = False, site: CallSite | None = None
 ) -> _T:
-    """Makes a call a computation, unless it is part of one.
+    """Runs `call` as a new computation, unless it is nested in a running computation.
 
-    If it `is_blocking`, the computation ends with the call, and otherwise with the tasks of :func:`set_results`. `site`
-    is for a call that has moved to another thread.
+    If `is_blocking` is true, the computation ends with the call. Otherwise it ends with the tasks that are passed to
+    :func:`set_results`. `site` is needed for a call that has moved to another thread, whose stack lacks the user's
+    frames.
     """
     __tracebackhide__ = True
     outer = context.computation.get()
@@ -72,8 +73,10 @@ def run_computation(
 
 
 def starts_computation(kind: Kind, returns_futures: bool = False) -> Callable[[_Function], _Function]:
-    """Decorates a function that takes a client first, and does not block. It must call :func:`set_results`, unless it
-    `returns_futures` in a list."""
+    """Makes each call of a non-blocking function, whose first argument is a client, a computation.
+
+    The function must call :func:`set_results`, unless `returns_futures` says that it returns a list of futures.
+    """
 
     def decorate(function: _Function) -> _Function:
         @functools.wraps(function)
@@ -92,14 +95,14 @@ def starts_computation(kind: Kind, returns_futures: bool = False) -> Callable[[_
 
 
 def set_results(session: Session, tasks: Sequence[Task]) -> None:
-    """Names the tasks with which the current computation ends. The last call wins, so nested calls may make it too."""
+    """Sets the tasks with which the current computation ends. The last call wins, so nested calls may set them too."""
     computation = context.computation.get()
     if computation is not None and computation.log is session.computations and computation.results is not None:
         computation.results = tasks
 
 
 def note_inputs(tasks: Iterable[Task]) -> None:
-    """Names existing tasks that the current computation needs, so that its bar also counts the work on those."""
+    """Records existing tasks that the current computation needs, so that its bar also counts their progress."""
     if (computation := context.computation.get()) is not None:
         computation.note_inputs(tasks)
 
@@ -142,8 +145,10 @@ def wait_with_bar(tasks: Iterable[Task], wait: Callable[[], _T]) -> _T:
 
 
 def _drop_frames_of_wait(error: BaseException) -> None:
-    """Ctrl-C in a wait for the cluster has a dozen frames that tell the user nothing. Elsewhere they say what was slow,
-    and stay."""
+    """Shortens the traceback of a Ctrl-C that has interrupted a wait for the cluster.
+
+    That wait has a dozen frames that tell the user nothing. Other tracebacks are kept, since they show what was slow.
+    """
     if not isinstance(error, KeyboardInterrupt) or (entry := error.__traceback__) is None:
         return
     if any(frame.f_code is Channel.wait_for.__code__ for frame, _ in traceback.walk_tb(entry)):
@@ -155,6 +160,6 @@ def _has_bar() -> bool:
 
 
 def publish_last(session: Session) -> None:
-    """Precedes the closing of a client."""
+    """Publishes the final state of the session's computations. The client calls this before it closes."""
     if session.computations is not None:
         session.computations.monitor.publish_last()

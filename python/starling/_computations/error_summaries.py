@@ -1,4 +1,8 @@
-"""Reduces an error to what may leave the client: no source text, no variables, and no credentials in URLs."""
+"""Reduces the error of a failed computation to an `ErrorSummary`.
+
+Summaries are published to the dashboard, where other people may see them. So a summary contains no source text, no
+variables, and no credentials in URLs.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ def summarize_exception(error: BaseException, site: CallSite) -> ErrorSummary:
 def summarize_failure(
     reason: int, text: str, pickled: bytes, origins: Sequence[origin_notes.Origins], site: CallSite
 ) -> ErrorSummary:
-    """For the fields of a task's `Failure`. It does not load the exception, which could import or run anything."""
+    """Summarizes the fields of a task's `Failure`, without unpickling the exception, which could run any code."""
     stand_in = error_format.unpack(reason, text, pickled, load=lambda _, text: errors.TaskError(text))
     origin_notes.add_note(stand_in, error_format.key_of(pickled), origins)
 

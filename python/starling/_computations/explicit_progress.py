@@ -1,4 +1,8 @@
-"""The counts of `progress(x)`: the tasks of some futures, and all tasks before them."""
+"""Provides the counts for `progress(x)`, which cover the tasks of some futures and all their dependencies.
+
+The futures may come from several computations or from none. So the sidecar process is asked for a separate tally of
+their ancestors.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from starling._core.task import FINISHED, PENDING, Task
 
 _REFRESH_SECONDS: Final = 0.25
 _ANSWER_SECONDS: Final = 5.0
-"""Without an answer, as during an election, the earlier counts stay."""
+"""The timeout of a request for counts. After a timeout, as during an election, the previous counts are shown."""
 
 
 class TaskProgress(NamedTuple):
@@ -27,7 +31,7 @@ class TaskProgress(NamedTuple):
 
 
 def track_progress(tasks: Sequence[Task], show: Callable[[TaskProgress], None]) -> None:
-    """Calls `show` now and then, and a last time when all these tasks are done."""
+    """Calls `show` periodically, and a last time when all the tasks are done."""
     by_session: dict[Session, list[Task]] = {}
     for task in dict.fromkeys(tasks):
         by_session.setdefault(task._session, []).append(task)
@@ -53,7 +57,7 @@ def track_progress(tasks: Sequence[Task], show: Callable[[TaskProgress], None]) 
 
 
 class _AncestorTally:
-    """The companion's tally of some tasks and their ancestors. Without one, only the tasks themselves count."""
+    """The sidecar's tally of some tasks and their ancestors. Without a tally, only the tasks themselves count."""
 
     def __init__(self, session: Session, tasks: list[Task]) -> None:
         self._session, self._tasks = session, tasks
@@ -84,7 +88,10 @@ class _AncestorTally:
         return Counts.of_report(report)
 
     def _counts_of_computations(self) -> Counts:
-        """The ancestors of a placeholder are not known yet. Its computation has submitted those that exist."""
+        """Returns the counts of the tasks' computations, which stand in while a task has not been sent.
+
+        The ancestors of a placeholder task are not known yet, but its computation has submitted all that exist so far.
+        """
         computations = {first for task in self._tasks for first in task.computations[:1]}
         return Counts.of_all(counts for computation in computations if (counts := computation.counts) is not None)
 

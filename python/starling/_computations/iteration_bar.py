@@ -1,6 +1,6 @@
-"""`IterationBar`: the bar of `as_completed` in a notebook. It stays while the body of the loop runs.
+"""`IterationBar`: the progress bar of `as_completed` in a notebook, which stays visible while the loop's body runs.
 
-A terminal has none, since the body may do anything to the screen.
+Terminals do not get this bar, since the body may do anything to the screen.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _RECOUNT_SECONDS: Final = 2.0
 
 
 class IterationBar(Bar):
-    """It keeps neither the iterator nor its futures alive."""
+    """The progress bar of a loop over `as_completed`. It keeps neither the iterator nor its futures alive."""
 
     def __init__(self, iterator: as_completed) -> None:
         super().__init__(None)
         self._iterator = weakref.ref(iterator)
         self._known_tasks: weakref.WeakSet[Task] = weakref.WeakSet(iterator._pending_tasks())
         self._counted_futures = 0
-        """The number of futures that the iterator had got when they were last looked at."""
+        """The number of futures that had been added to the iterator at the last count."""
         self._counted_at = -math.inf
 
     def get(self, completed: queue.SimpleQueue[_T], timeout: float | None) -> _T:
@@ -51,7 +51,7 @@ class IterationBar(Bar):
             self._draw()
 
     def end(self) -> None:
-        """Follows the last future, or an error."""
+        """Closes the bar after the last future, or erases it after an error."""
         iterator = self._iterator()
         if iterator is not None and iterator.is_empty():
             self._tasks = list(self._known_tasks)

@@ -1,11 +1,13 @@
-"""`LiveComputation`: the changing state of one computation.
+"""`LiveComputation`: the mutable state of one computation, from which the bar and the public records are made.
+
+A computation can outlast the call that started it, as `persist` does, so it follows the tasks of its results.
 
 ```text
  running --(its call has returned, and its results are settled; or its call raises)--> ended --(counted)--> closed
 ```
 
-A task is *settled* when it is done or collected. Finalizers and the reader thread report that, so no method here takes
-a lock or blocks. Each may run twice, or be interrupted and run again.
+A task is *settled* when it is done or garbage-collected. Finalizers and the reader thread report these events, so no
+method here takes a lock or blocks. Each method may run twice, or be interrupted and run again.
 """
 
 from __future__ import annotations
@@ -28,9 +30,10 @@ if TYPE_CHECKING:
     from starling._computations.repeated_reads import FileFinder
 
 COUNTED_SECONDS_MIN: Final = 1.0
-"""The tasks of a shorter computation are never asked for."""
+"""The counts of a shorter computation are never fetched."""
 _EARLIER_MAX: Final = 100
-"""A loop that persists each step from the one before would otherwise take quadratic time."""
+"""Bounds `LiveComputation.earlier`. A loop that persists each step from the previous one would otherwise take quadratic
+time."""
 _THE_CALL: Final = 0
 """Stands for the call itself among the serial numbers of the unsettled tasks, which begin at 1."""
 
@@ -43,34 +46,40 @@ class _FailureFields(NamedTuple):
 
 
 class LiveComputation:
-    """After its call has returned, it refers to no task, frame or graph, apart from `uncounted_tasks`."""
+    """The state of one computation.
 
-    # The defaults are those of the class, so that a short computation sets few attributes.
+    After the call has returned, this object keeps no task, frame or graph alive, apart from `uncounted_tasks`.
+    """
+
+    # The defaults are class attributes, so that a short computation sets few attributes.
     number_field = b""
-    """The JSON field that makes the companion count a task. Empty unless it does."""
+    """The JSON field that tells the sidecar process to count a task for this computation. Empty if it has no tally."""
     counts: Counts | None = None
-    """The latest ones. Only the monitor replaces them."""
+    """The latest counts. Only the monitor replaces them."""
     counted_at = 0.0
     has_final_counts = False
     is_listed = True
-    """False if it only counts some awaited futures for a bar. Then it is neither in the history nor published."""
+    """False for an *unlisted* computation, which only counts awaited futures for a progress bar.
+
+    An unlisted computation is neither in the history nor published.
+    """
     uncounted_tasks: Sequence[Task] = ()
-    """For such a one: those tasks, until the monitor has had their ancestors tallied."""
+    """The awaited tasks of an unlisted computation, kept until the monitor has had their ancestors counted."""
     earlier_finished = 0
-    """For such a one: the futures that are done and gone, and that its tally does not know."""
+    """For an unlisted computation, the number of futures that were done and released before its tally began."""
     is_in_call = True
     handled_failure: SeenFailure | None = None
-    """During the call: the last failure whose exception was built. See `seen_failures.py`."""
+    """The last failure whose exception was built. Set only during the call. See `seen_failures.py`."""
     is_growing = True
-    """True if it has submitted tasks between the last two counts."""
+    """True if the computation has submitted tasks between the last two counts."""
     earlier_stages = 0
-    """Positive while it waits for a stage that others will follow."""
+    """Positive while the computation waits for a stage that further stages will follow."""
     ended_at: float | None = None
     outcome: Outcome = "running"
     find_files: FileFinder | None = None
-    """During the call: looks for the files that it parses."""
+    """Finds the files that the computation parses. Set only during the call."""
     earlier: frozenset[LiveComputation] = frozenset()
-    """Until it ends: the computations whose pending results it has taken as inputs, and theirs."""
+    """The computations that produce pending inputs of this one, directly or indirectly. Cleared at the end."""
     _is_cancelled = False
     _is_released = False
     _failure: _FailureFields | None = None
@@ -82,9 +91,9 @@ class LiveComputation:
         self.started_at = time.monotonic()
         self.is_blocking = is_blocking
         self.results: Sequence[Task] | None = None if is_blocking else ()
-        """The tasks whose futures its call will return. `None` for a blocking call, and after any call."""
+        """The tasks whose futures the call will return. `None` for a blocking call, and after any call."""
         self.users_labels: set[str] = set()
-        """Those of its graphs' tasks that run a function of the user's."""
+        """The labels of the computation's tasks that run one of the user's functions."""
         self._unsettled = {_THE_CALL}
 
     @property
@@ -92,7 +101,7 @@ class LiveComputation:
         return (self.ended_at or time.monotonic()) - self.started_at
 
     def follow(self, tasks: Iterable[Task]) -> None:
-        """Makes it last until these tasks are settled. The caller holds the session's lock."""
+        """Keeps the computation running until these tasks are settled. The caller holds the session's lock."""
         only_this, unsettled = (self,), self._unsettled
         for task in tasks:
             if task.status != PENDING:
@@ -109,7 +118,7 @@ class LiveComputation:
             self.earlier |= running
 
     def note_settled(self, serial: int, status: str, failure: Failure | None) -> None:
-        """A task that is settled while it is pending has been collected."""
+        """Records that a result is settled. The status `PENDING` means that the task was garbage-collected."""
         if status == PENDING:
             self._is_released = True
         elif status == CANCELLED:
@@ -153,7 +162,7 @@ class LiveComputation:
             self.log.close(self)
 
     def update_counts(self, counts: Counts, is_final: bool) -> None:
-        # The tasks that nobody has seen to end may have ended unseen, or have become unnecessary.
+        # If the tally still has remaining tasks, it has missed their ends, or they have become unnecessary.
         if is_final and self.outcome == "finished" and counts.total.remaining:
             counts.is_exact = False
         counts.add_unnamed(self.earlier_finished)

@@ -1,4 +1,8 @@
-"""`ComputationLog`: the open and the recent computations of a session."""
+"""`ComputationLog`: the open and the recent computations of a session.
+
+The log connects the user's threads, which add computations, with the monitor thread, which counts and publishes them.
+All its collections are bounded, since a long-lived client may run any number of computations.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +19,18 @@ from starling._core.session import Session
 
 HISTORY_MAX: Final = 100
 OPEN_MAX: Final = 1000
-"""Further computations have no counts, and are not published. The companion keeps a few more tallies than this."""
+"""Further computations are neither counted nor published. The sidecar process keeps a few more tallies than this."""
 _COUNTS_SECONDS: Final = 2.0
-"""How long :meth:`ComputationLog.records` waits for new counts. There are none during an election."""
+"""How long :meth:`ComputationLog.records` waits for new counts. No counts arrive during an election."""
 
 
 class ComputationLog:
     def __init__(self, session: Session) -> None:
         self.session: Session = weakref.proxy(session)
         self.open: dict[int, LiveComputation] = {}
-        """Those that are not closed, by number."""
+        """The computations that are not closed yet, by number."""
         self.unpublished: deque[LiveComputation] = deque(maxlen=HISTORY_MAX)
-        """The closed ones that the dashboard has yet to get. The oldest are dropped."""
+        """The closed computations that have yet to be sent to the dashboard. The oldest are dropped."""
         self.monitor = Monitor(self, session)
         self.repeated_reads = RepeatedReads()
         self.latest_number = 0
@@ -41,7 +45,7 @@ class ComputationLog:
         return session.computations
 
     def create(self, kind: Kind, site: CallSite, is_blocking: bool) -> LiveComputation:
-        """It has no effects until :meth:`add`."""
+        """Creates a computation, which has no effect until it is passed to :meth:`add`."""
         return LiveComputation(self, next(self.session._numbers), kind, site, is_blocking)
 
     def add(self, computation: LiveComputation) -> None:
@@ -58,11 +62,11 @@ class ComputationLog:
         """Drops the tally of a computation that has ended. A finalizer may call this."""
         if computation.number_field:
             computation.number_field = b""
-            # This joins the releases of its tasks, so it needs no message of its own.
+            # The release is batched with those of the computation's tasks, so it needs no message of its own.
             if not (self.session.is_over or self.session._is_forked):
                 self.session._connection.release(computation.number)
         is_notable = computation.outcome == "failed" or computation.seconds >= COUNTED_SECONDS_MIN
-        # In this order, the monitor always sees that work is left.
+        # Append before removing, so that the monitor always sees that work is left.
         if is_notable and computation.is_listed and computation.number in self.open:
             self.unpublished.append(computation)
         self.open.pop(computation.number, None)
@@ -72,7 +76,7 @@ class ComputationLog:
         return [each for each in list(self.open.values()) if each.seconds >= COUNTED_SECONDS_MIN]
 
     def records(self) -> list[Computation]:
-        """The last computations, with the latest last."""
+        """Returns the records of the recent computations, oldest first."""
         if self.counted():
             self.monitor.refresh(_COUNTS_SECONDS)
         return [computation.to_record() for computation in list(self._history)]

@@ -1,6 +1,7 @@
-"""`Monitor`: the thread that fetches the counts of a session's computations, closes them, and publishes them.
+"""`Monitor`: the thread that fetches the counts of a session's computations, and closes and publishes them.
 
-A user's thread only reads the counts, so neither Ctrl-C nor an election can leave one of these steps half done.
+The user's threads only read the stored counts, so neither Ctrl-C nor an election can leave one of these steps half
+done.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 0.5
 _IDLE_SECONDS_MAX: Final = 30.0
-"""The thread outlasts the pauses between the computations of a program, so that a short one need not start it."""
+"""The thread stays alive this long without work, so that each short computation need not start a new thread."""
 _LAST_MESSAGES_SECONDS: Final = 1.0
 
 
@@ -40,7 +41,8 @@ class Monitor:
         self._log: ComputationLog = weakref.proxy(log)
         self._session = weakref.ref(session)
         self._publisher = Publisher()
-        # Each thread waits for its request, and the next poll takes them all.
+        # The queue is bounded by the number of threads: each waits for its request, and the next poll takes all
+        # requests.
         self._requests: queue.SimpleQueue[_Request] = queue.SimpleQueue()
         # Only the thread itself takes this lock. Ctrl-C could separate taking it from starting the thread.
         self._is_running = threading.Lock()
@@ -77,7 +79,7 @@ class Monitor:
                 self._poll_until_idle(session)
             finally:
                 self._is_running.release()
-            # Whoever has added work just before the release has not started a thread.
+            # A caller that added work just before the release has not started a thread, so check again.
             if session.is_over or not self._has_work():
                 return
 
@@ -105,10 +107,10 @@ class Monitor:
         return requests
 
     def _count(self, session: Session) -> None:
-        # Counts are final only if the end has preceded the request.
+        # The counts are final only if the computation ended before they were requested.
         ended = {each for each in list(self._log.open.values()) if each.ended_at is not None}
         if tallied := [computation for computation in self._log.counted() if computation.number_field]:
-            # Without a cluster, the earlier counts stay.
+            # If the cluster is unreachable, the previous counts are kept.
             with contextlib.suppress(errors.StarlingError):
                 self._fetch_counts(session, tallied, ended)
         for computation in ended:

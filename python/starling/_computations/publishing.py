@@ -1,6 +1,8 @@
-"""Publishes a client's slow and failed computations for the dashboard. `docs/internals/computations.md` has the format.
+"""Publishes a client's slow and failed computations, so that the dashboard can show them.
 
-Every string passes through :func:`_public_text`.
+The scheduler knows nothing of computations, so the client logs them as JSON to two event topics.
+`docs/internals/computations.md` has the format. All text that comes from the user passes through :func:`_public_text`,
+which removes credentials from URLs.
 """
 
 from __future__ import annotations
@@ -29,21 +31,24 @@ _FUNCTIONS_MAX: Final = 10
 _CHARACTERS_MAX: Final = 300
 _MESSAGE_CHARACTERS_MAX: Final = 1000
 _MESSAGE_BYTES_MAX: Final = 30_000
-"""The event of a topic has at most 64 KiB, in which this JSON is escaped once more."""
+"""An event may have at most 64 KiB, and this JSON is escaped once more inside the event."""
 _ACKNOWLEDGEMENT_SECONDS: Final = 1.0
 
 
 class Publisher:
-    """Only the monitor's thread calls it."""
+    """Sends the summaries of one client's computations. Only the monitor thread may use it."""
 
     def __init__(self) -> None:
         self._client = uuid.uuid4().hex
         self._published_at = -math.inf
         self.shows_running = False
-        """True if the last message about running computations had some."""
+        """True if the last message about running computations listed at least one."""
 
     def publish(self, session: Session, log: ComputationLog, is_last: bool) -> None:
-        """Sends at most one message to each topic. Only the last ones come early, and are awaited."""
+        """Sends at most one message to each topic, if the interval has passed.
+
+        With `is_last`, the messages are sent at once, and their acknowledgements are awaited.
+        """
         if not is_last and time.monotonic() - self._published_at < INTERVAL_SECONDS:
             return
         running = [computation for computation in log.counted() if computation.is_listed][:_COMPUTATIONS_MAX]
@@ -64,7 +69,7 @@ class Publisher:
                 request.arrived.wait(_ACKNOWLEDGEMENT_SECONDS)
 
     def _message(self, computations: list[LiveComputation]) -> dict[str, Any]:
-        """It has as many of the first computations as fit."""
+        """Builds a message with as many of the computations as fit. The first in the list take priority."""
         described, nbytes = [], 0
         for computation in computations:
             description = _describe(computation)

@@ -1,4 +1,7 @@
-"""The records that `Client.computations` returns. They hold only text and numbers."""
+"""The immutable records that `Client.computations` returns.
+
+The records hold only text and numbers, so keeping them does not keep any task or result alive.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +24,9 @@ class FunctionTime:
     tasks
         The number of submitted tasks.
     finished_tasks
-        Those of them that have finished.
+        The number of tasks that have finished.
     seconds
-        The total run time of the finished ones, on all workers, without imports and the start of processes.
+        The total run time of the finished tasks, on all workers, without imports and the start of processes.
 
     Examples
     --------
@@ -54,7 +57,7 @@ class ErrorSummary:
     note
         Starling's note on the function, its block or partition, and its file, or `None`. It names no arguments.
     cause
-        The exception that has led to this one, as after `raise ... from`, or `None`. A long chain lacks its middle.
+        The exception that caused this one, as after `raise ... from`, or `None`. The middle of a long chain is omitted.
 
     Examples
     --------
@@ -77,7 +80,7 @@ class Computation:
     Parameters
     ----------
     number
-        Identifies it within its client. Later computations have higher numbers.
+        Identifies the computation within its client. Later computations have higher numbers.
     name
         The file or cell, and the line, of the program's call: `analysis.py:12` or `In[3]:2`.
     kind
@@ -91,17 +94,17 @@ class Computation:
     tasks
         The number of its tasks that work on data. This and the other counts are `None` during the first second.
     finished_tasks
-        Those of them that have finished.
+        The number of tasks that have finished.
     failed_tasks
-        Those that have raised an error themselves.
+        The number of tasks that have raised an error themselves.
     is_exact
         False if more tasks may have finished than were counted, as after a change of the leader.
     seconds_left
-        An estimate, or `None` if that cannot be known, as while one of your functions has not run yet.
+        An estimate of the remaining time, or `None` if it is unknown, as when one of your functions has not run yet.
     functions
         The time by function, with the costliest first.
     error
-        `None` unless it has failed.
+        The error of a failed computation, and otherwise `None`.
 
     Examples
     --------

@@ -1,4 +1,8 @@
-"""Notices that computations parse the same files again and again, which `persist()` would save."""
+"""Notices when computations parse the same files repeatedly, and suggests `persist()`.
+
+Dask reads the files again for each `compute`, which is easy to overlook. The advice is shown once, with the summary
+line of the progress bar, and only if the reads take a noticeable share of the time.
+"""
 
 from __future__ import annotations
 
@@ -13,18 +17,20 @@ from starling._protocol.urls import without_credentials
 _READS_MIN: Final = 3
 _SECONDS_MIN: Final = 0.5
 _SHARE_MIN: Final = 0.25
-"""Of the run time of a computation's tasks. Below it, `persist()` would change little."""
+"""The minimum share of reads in a computation's total task time. Below it, `persist()` would change little."""
 _SOURCES_MAX: Final = 100
 _READER: Final = re.compile(r"^read(_parquet|parquet\w*|_csv|_arrow)?(-|$)|^scan (?!a table)")
-"""The names of Dask's tasks, and of the engine's stages, that read files. A task that fuses a read with a
-user's function is named after that, so its time does not count."""
+"""Matches the names of Dask's tasks, and of the SQL engine's stages, that read files.
+
+A task that fuses a read with a user's function is named after that function, so its time does not count.
+"""
 
 
 class ParsedFiles(NamedTuple):
     """The files of one call of `read_csv` or `read_parquet`."""
 
     digest: int
-    """Of all their paths."""
+    """A hash of all the paths."""
     first_path: str
     has_more: bool
 

@@ -1,6 +1,6 @@
 """Formats the text of the automatic progress bar, and the summary line that replaces it at the end.
 
-Both are plain text without control characters.
+Both are plain text without control characters, so that terminals and notebooks can share them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Where the automatic bar appears: in a Jupyter kernel's cell, in marimo's, or in a terminal. Nowhere else."""
+"""The places where the automatic progress bar can appear: a Jupyter cell, a marimo cell, or a terminal.
+
+Each needs its own way to redraw a line without disturbing the program's output. Other destinations, such as a log file,
+get no bar.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from starling._computations.text import ComputationSummary, Progress
 
 
 class Screen(Protocol):
-    """The place of one blocking call's bar."""
+    """Draws the progress bar of one blocking call."""
 
     def draw(self, progress: Progress) -> None: ...
 
@@ -25,8 +29,11 @@ class Screen(Protocol):
 
 
 def find_screen(is_for_loop: bool = False) -> Screen | None:
-    """`None` if this thread has none. Another thread's bar would land in any cell, or on the main thread's line. If it
-    `is_for_loop`, the program runs while the bar is shown."""
+    """Returns the screen of this thread, or `None` if it has none.
+
+    Outside marimo, only the main thread has a screen: another thread's bar would land in an arbitrary cell, or on the
+    main thread's line. `is_for_loop` means that the user's code runs while the bar is shown.
+    """
     in_marimo = getattr(sys.modules.get("marimo"), "running_in_notebook", None)
     if in_marimo is not None and in_marimo():
         return MarimoCell()

@@ -1,4 +1,8 @@
-"""Asks a terminal for the column of its cursor. Nothing else tells, since other processes write to it too."""
+"""Asks a terminal for the column of its cursor.
+
+The progress bar must not disturb a partly written line. Other processes write to the terminal too, so only the terminal
+knows where its cursor is.
+"""
 
 from __future__ import annotations
 
@@ -15,19 +19,22 @@ from starling._core.durations import deadline
 _REQUEST: Final = b"\x1b[6n"
 _REPORT: Final = re.compile(rb"\x1b\[\d+;(\d+)R")
 _ANSWER_SECONDS: Final = 1.0
-"""A later report would appear as typed text, so this allows for a slow connection."""
+"""The timeout for the terminal's report. It allows for a slow connection, since a late report would appear as typed
+text."""
 _BYTES_MAX: Final = 4096
 """Keys that are pressed meanwhile come before the report."""
 _LINE_INPUT: Final = termios.ICANON | termios.ECHO
 _LOCAL_MODES: Final = 3
-"""Their index in the result of `tcgetattr`."""
+"""The index of the local modes in the result of `tcgetattr`."""
 _silent_streams: Final[weakref.WeakSet[TextIO]] = weakref.WeakSet()
-"""Those whose terminals have once not answered, and are not asked again."""
+"""The streams whose terminals have failed to answer once. They are not asked again."""
 
 
 def find_column(stream: TextIO) -> int | None:
-    """The first is 1. `None` if the terminal does not answer, or cannot be asked without taking another's input. The
-    process must be in the foreground."""
+    """Returns the cursor's column, counted from 1. The process must be in the foreground.
+
+    Returns `None` if the terminal does not answer, or if asking would consume input that is meant for someone else.
+    """
     try:
         descriptor = stream.fileno()
         modes = termios.tcgetattr(descriptor)

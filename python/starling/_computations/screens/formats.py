@@ -1,4 +1,7 @@
-"""The bar and its last lines, as plain text and as HTML."""
+"""Renders the progress bar and its summary lines, as plain text and as HTML.
+
+Terminals need the text, marimo needs the HTML, and a Jupyter kernel sends both, since it does not know its front end.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ _LINE: Final = (
     '<div class="tex2jax_ignore mathjax_ignore" style="height:1.6em;line-height:1.6em;overflow:hidden;'
     'white-space:nowrap;text-overflow:ellipsis;opacity:.75">{}</div>'
 )
-"""VS Code flickers if the height changes. The classes keep a `$` from starting a formula."""
+"""The height is fixed, since VS Code flickers if it changes. The classes keep a `$` from starting a formula."""
 _ADVICE: Final = '<div class="tex2jax_ignore mathjax_ignore">{}</div>'
 
 

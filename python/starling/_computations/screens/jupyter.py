@@ -1,7 +1,8 @@
-"""The bar in a cell of a Jupyter kernel: a display below all that the cell has shown so far.
+"""Draws the progress bar in a Jupyter cell, as an updatable display below the cell's earlier output.
 
-A front end forgets a display at `clear_output`, and puts later output below it. So a call continues the cell's last
-display only if the kernel has sent nothing since.
+Consecutive computations share one display, so that a loop does not fill the cell with summary lines. But a front end
+forgets a display at `clear_output`, and puts later output below it. So a call reuses the cell's last display only if
+the kernel has sent nothing since.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from starling._computations.text import ComputationSummary, Progress
 
 _MOVE_SECONDS_MIN: Final = 2.0
 _MOVE_DIVISOR: Final = 10
-"""A loop's bar follows its output after that time, or after the loop's time divided by this. Each move leaves an empty
-display in the notebook."""
+"""A loop's bar moves below newer output after `_MOVE_SECONDS_MIN`, or after the loop's elapsed time divided by this
+number if that is longer. Moves must be rare, since each leaves an empty display in the notebook."""
 
 
 @dataclasses.dataclass
 class _Display:
-    """Its line adds up the slow computations between which the cell has shown nothing."""
+    """An updatable output of a cell. Its summary adds up consecutive slow computations with no output between them."""
 
     request: str | None
     """The id of the message that has started the cell."""
@@ -35,10 +36,10 @@ class _Display:
     created_at: float = dataclasses.field(default_factory=time.monotonic)
     clear_count: int = dataclasses.field(default_factory=lambda: _clear_count)
     message_count: int | None = None
-    """That of the kernel after this display was last sent. `None` before that, or if the kernel does not count."""
+    """The kernel's message count after this display was last sent. `None` before that, or if there is no count."""
     is_sent: bool = False
     is_buried: bool = False
-    """True if the kernel has sent anything else since it was created."""
+    """True if the kernel has sent any other output since this display was created."""
     has_bar: bool = False
     summary: ComputationSummary | None = None
     advice: str | None = None
@@ -67,7 +68,7 @@ class JupyterBar:
         self._send(display, html_bar(progress), plain_bar(progress))
 
     def release(self) -> None:
-        """A cell needs nothing undone."""
+        """Does nothing, since the bar changes no state of the cell."""
 
     def finish(self, summary: ComputationSummary | None, advice: str | None) -> None:
         if (summary is None and advice is None) or self._has_other_bar():
@@ -79,7 +80,7 @@ class JupyterBar:
         self._leave_display()
 
     def _find_display(self, move_after: float) -> _Display:
-        """A loop's display moves below later output once it is so many seconds old."""
+        """Returns the display to draw on. A loop's display moves below later output after `move_after` seconds."""
         global _last_display
         request = self._request().get("msg_id")
         display = self._display
@@ -103,7 +104,7 @@ class JupyterBar:
             self._send(display, html_lines(display.summary, display.advice), "\n".join(lines))
 
     def _erase_after_cell(self) -> None:
-        """The program may leave its loop, and keep the iterator."""
+        """Erases the bar when the cell ends, since the program may leave its loop but keep the iterator."""
 
         def erase(*_: object) -> None:
             self._shell.events.unregister("post_run_cell", erase)
@@ -134,7 +135,10 @@ class JupyterBar:
         return header
 
     def _has_other_bar(self) -> bool:
-        """A display would cut tqdm's line in two. An interrupted cell may have left a bar open."""
+        """True if this cell has an open tqdm bar, whose line a display would cut in two.
+
+        Bars that an interrupted earlier cell has left open do not count.
+        """
         sent = self._request().get("date")
         cell_started = sent.timestamp() if isinstance(sent, datetime.datetime) else 0.0
         return any(getattr(bar, "last_print_t", 0.0) >= cell_started for bar in open_tqdm_bars())

@@ -1,4 +1,8 @@
-"""The bar in a cell of marimo."""
+"""Draws the progress bar in a marimo cell.
+
+marimo does not use IPython's displays. The bar is appended to the cell's list of outputs, and is then replaced by
+index.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ _MARIMO_OUTPUTS_MAX: Final = 1000
 
 
 class MarimoCell:
-    """One of the outputs of a cell. The others stay."""
+    """Shows the bar as one of the outputs of a cell, and leaves the other outputs unchanged."""
 
     def __init__(self) -> None:
         self._marimo: Any = sys.modules["marimo"]
@@ -23,14 +27,14 @@ class MarimoCell:
         self._show(html_bar(progress))
 
     def release(self) -> None:
-        """A cell needs nothing undone."""
+        """Does nothing, since the bar changes no state of the cell."""
 
     def finish(self, summary: ComputationSummary | None, advice: str | None) -> None:
         self._show(html_lines(summary, advice))
 
     def _show(self, markup: str) -> None:
         output = self._marimo.Html(markup)
-        # marimo does not tell the number of outputs. It refuses any higher index, and appends at that one.
+        # marimo does not expose the number of outputs. It appends at that index, and refuses any higher index.
         for index in range(_MARIMO_OUTPUTS_MAX if self._index is None else self._index, -1, -1):
             with contextlib.suppress(IndexError):
                 self._marimo.output.replace_at_index(output, index)

@@ -1,4 +1,7 @@
-"""Finds the program's own progress bars, which redraw their lines, and beside which Starling's stays away."""
+"""Finds the program's own tqdm progress bars.
+
+Two bars that redraw their lines would garble each other, so Starling hides its bar while a tqdm bar is open.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from typing import Any
 
 
 def open_tqdm_bars() -> list[Any]:
-    """Those that are drawn as text. A widget has a `container`."""
+    """Returns the open tqdm bars that are drawn as text. Widgets, which have a `container`, are left out."""
     instances = getattr(getattr(sys.modules.get("tqdm.std"), "tqdm", None), "_instances", ())
     try:
         bars = list(instances)

@@ -1,12 +1,12 @@
-"""The bar in a terminal. It never writes on the cursor's line, which may have the program's text.
+"""Draws the progress bar in a terminal, without writing on the cursor's line, which may have the program's text.
 
 Tasks and subprocesses write to the terminal at any time, unseen by this process. So the bar takes the last row, and
-limits scrolling to the rows above it. Its last lines are inserted above the cursor's line. Each sequence is one write,
-and leaves the cursor where the program expects it.
+limits scrolling to the rows above it. The summary lines are inserted above the cursor's line. Each escape sequence is
+one write, and leaves the cursor where the program expects it.
 
-Two places of the cursor are not safe, so the terminal is asked first. In the last column, any movement cancels the wrap
-that is due, and the next character overwrites the last. Within a line, the row may be the continuation of another.
-A terminal that cannot be asked still gets the bar, since both places are rare.
+Two cursor positions are not safe, so the terminal is asked for the position first. In the last column, any movement
+cancels the pending line wrap, and the next character overwrites the last one. In the middle of a line, the row may be
+the continuation of the row above. A terminal that cannot be asked still gets the bar, since both cases are rare.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from starling._computations.screens.other_bars import open_tqdm_bars
 from starling._computations.text import ComputationSummary, Progress
 
 _MARKS_COLUMNS_MIN: Final = 70
-"""A narrower terminal has room only for the words."""
+"""A narrower terminal gets only the text, without the graphical bar."""
 _ROWS_MIN: Final = 3
 _DEFAULT_COLUMNS: Final = 80
 
@@ -40,7 +40,10 @@ _MAKE_ROOM: Final = f"{_SAVE_CURSOR}\x1b[r{_RESTORE_CURSOR}\x1bD\x1b[A"
 _ERASE_BELOW: Final = f"{_MAKE_ROOM}{_SAVE_CURSOR}{_DOWN}\r\x1b[J{_RESTORE_CURSOR}"
 _RELEASE_ROW: Final = f"{_MAKE_ROOM}{_SAVE_CURSOR}\x1b[999;1H{_ERASE_REST}{_RESTORE_CURSOR}"
 _GUARD_SCRIPT: Final = """trap '' HUP INT QUIT TERM TTOU; trap exit TSTP; trap 'printf %s "$0"' EXIT; read -r line"""
-"""Prints its argument when this process is killed, or is suspended by Ctrl-Z. The shell would otherwise lose a row."""
+"""A shell script that prints its argument when this process is killed, or is suspended by Ctrl-Z.
+
+The argument restores the scrolling region. The user's shell would otherwise lose a row.
+"""
 
 
 def is_terminal(stream: TextIO | None) -> bool:
@@ -54,9 +57,9 @@ class Terminal:
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
         self._guard: subprocess.Popen[bytes] | None = None
-        """Set while the bar has its row."""
+        """The process that runs `_GUARD_SCRIPT`. Set while the bar occupies its row."""
         self._size: os.terminal_size | None = None
-        """As of the last drawing."""
+        """The size of the terminal when the bar was last drawn."""
         self._stays_away = False
 
     def draw(self, progress: Progress) -> None:
@@ -100,7 +103,7 @@ class Terminal:
         self._write(text)
 
     def _start_guard(self) -> bool:
-        """False if it cannot run."""
+        """Starts the guard process unless it is running. Returns false if it cannot be started."""
         if self._guard is not None and self._guard.poll() is not None:
             with self._guard:
                 self._guard = None
@@ -112,7 +115,7 @@ class Terminal:
         return self._guard is not None
 
     def _measure(self) -> os.terminal_size | None:
-        """`None` if the terminal does not tell its size."""
+        """Returns the size of the terminal, or `None` if it is unknown."""
         try:
             size = os.get_terminal_size(self._stream.fileno())
         except (AttributeError, OSError, ValueError):
