@@ -1,7 +1,18 @@
 """Compiles the calls of a task to `TaskCode`: a list of instructions that all tasks of its layer share.
 
+A flat list is easier to analyze, split and join than Dask's nested tasks. It contains no values, so that work is done
+once for a layer, and not once for each block.
+
 An instruction is one function call. Its operands are *registers*, which are numbered slots for values. The first
-registers hold the task's inputs, the next its literals, and then each instruction adds one for its result.
+registers hold the task's inputs (the results of other tasks), the next its literals (the functions and constant
+arguments), and then each instruction adds one register for its result::
+
+    task            code
+
+    sub(x, 273)     r0 = input x
+                    r1 = literal sub
+                    r2 = literal 273
+                    r3 = r1(r0, r2)
 """
 
 from __future__ import annotations
@@ -27,13 +38,13 @@ class Instruction(NamedTuple):
     keywords: tuple[str, ...]
     """The names of the last arguments."""
     role: CallRole
-    """The role of its function. For a composed function, that of the part that is called first."""
+    """The role of the function. A composed function has the role of the part that is called first."""
     preserves_inputs: bool
-    """True if it changes no array. Otherwise it may do anything."""
+    """True if the call is known to change no array. Otherwise the call may do anything."""
     writes: bool
-    """True if it writes outside of its process."""
+    """True if the call writes outside of its process."""
     is_worthwhile: bool
-    """True if the rule for its function gains enough to justify interpreting a task."""
+    """True if the function's native rule gains enough time to justify interpreting the task."""
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -57,8 +68,10 @@ class TaskCode:
 
     @functools.cached_property
     def facts(self) -> Facts:
-        """What the code may do besides computing. A read counts as one of any source, since only a task has the
-        literal that tells which."""
+        """The side effects that the code may have.
+
+        Every read counts as `Reads.ANY_SOURCE`, because only the literals of a particular task identify the source.
+        """
         return facts_of(self.instructions)
 
     @functools.cached_property
@@ -96,10 +109,9 @@ class TaskCode:
 
     @functools.cached_property
     def calls(self) -> tuple[Call, ...]:
-        """The instructions in the form that a `Program` has, with the number of uses and the last use of each
-        result."""
+        """The instructions as the calls of a `Program`, with the number of uses and the last use of each result."""
         first_computed = self.value_count
-        # For each register, the instructions that take it, each known by the register of its own result.
+        # For each register, the instructions that use it. An instruction is identified by the register of its result.
         users: dict[int, list[int]] = defaultdict(list)
         for register, instruction in enumerate(self.instructions, first_computed):
             for operand in set(instruction.operands):
@@ -137,7 +149,7 @@ class TaskCode:
 
 
 class Extract(NamedTuple):
-    """A part of a larger code."""
+    """A part of a larger `TaskCode`, as `TaskCode.extract` returns it."""
 
     code: TaskCode
     inputs: list[int]
@@ -147,7 +159,7 @@ class Extract(NamedTuple):
 
 
 def facts_of(instructions: Sequence[Instruction]) -> Facts:
-    """Returns what these instructions may do besides computing."""
+    """Returns the side effects that the instructions may have."""
     reads = any(instruction.role is CallRole.READS_BLOCK for instruction in instructions)
     writes = any(instruction.writes for instruction in instructions)
     may_change_inputs = not all(instruction.preserves_inputs for instruction in instructions)

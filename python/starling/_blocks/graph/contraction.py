@@ -1,6 +1,14 @@
-"""Merges tasks into regions, within limits on their size. `regions.py` chooses what to merge.
+"""Merges tasks into regions, without creating cycles or exceeding the limits on a region's size.
 
-Each region has a level, which is above those of its inputs. So regions form no cycle.
+`regions.py` chooses what to merge, and this module decides whether each merge is possible. Merging can create a cycle.
+If `a` and `c` were merged here, the region would both feed `b` and wait for `b`::
+
+    [a] -> [b] -> [c]
+     |             ^
+     +-------------+
+
+A search for cycles at each merge would be slow. Instead, each region has a *level*, which is higher than the levels of
+its inputs. A merge is allowed only if the merged region stays below all its dependents, so no cycle can form.
 """
 
 from __future__ import annotations
@@ -13,21 +21,24 @@ _CALLS_MAX: Final = 1024
 _INPUTS_MAX: Final = 16
 """A region needs all its inputs in memory at once."""
 _GATHER_RISE: Final = 1024
-"""A task that collects several blocks lies so far above them that their regions can still grow."""
+"""How many levels a task that takes several blocks of one layer lies above them. The gap lets their regions grow."""
 
 Chooser: TypeAlias = Callable[[int, list[int]], list[int]]
-"""Takes a region and the regions of its inputs, and returns those of them that it should join."""
+"""Takes a region and the regions of its inputs, and returns the input regions with which it should be merged."""
 
 
 class RegionLimits(NamedTuple):
-    """Of one region."""
+    """The limits on the size of one region."""
 
     read_elements: float
     outputs: int
 
 
 class Contraction:
-    """A region has the number of its first task. At first each task is one."""
+    """A partition of the tasks into regions.
+
+    At first, each task is a region by itself. A region is identified by the number of its first task.
+    """
 
     def __init__(
         self,
@@ -37,25 +48,30 @@ class Contraction:
         outputs: Iterable[int],
         unknown_readers: Iterable[int],
     ) -> None:
-        """For each task: its distinct inputs, and the numbers of its calls, read elements and exported results.
-        `unknown_readers` are the tasks whose reads may take any time."""
+        """The first four arguments have an item for each task.
+
+        `sources` has a task's distinct inputs. `calls`, `reads` and `outputs` count its calls, the elements that it
+        reads, and the results that it exports. `unknown_readers` lists the tasks whose reads may take any time.
+        """
         self.owners = list(range(len(sources)))
-        """The region of each task. The other lists are by region."""
+        """The region of each task. The other lists are indexed by region."""
         self.inputs = list(sources)
-        """The tasks outside of it that it needs."""
+        """For each region, the tasks outside of the region on which it depends."""
         self.read_elements = list(reads)
         self.levels = [0] * len(sources)
         self.members: dict[int, list[int]] = {}
-        """Only for regions with several tasks, each after its inputs."""
+        """The tasks of each region that has several, in topological order."""
         self._calls = list(calls)
         self._outputs = list(outputs)
         self._unknown_readers = set(unknown_readers)
-        # A task of each region that has stayed apart from this one.
+        # For each region, one task of each dependent region with which it was not merged.
         self._dependents: dict[int, list[int]] = defaultdict(list)
 
     def contract(self, order: Iterable[int], choose: Chooser, gathers: Collection[int], limits: RegionLimits) -> None:
-        """Joins each region with those of its inputs that `choose` gives, if that keeps it below all their other
-        dependents. `order` has the regions with inputs, each after those."""
+        """Merges each region with the input regions that `choose` selects, where the levels and the limits allow it.
+
+        `order` lists the regions that have inputs, in topological order.
+        """
         levels = self.levels
         dependents = self._dependents
         dependents.clear()
@@ -82,7 +98,7 @@ class Contraction:
                 dependents[source].append(region)
 
     def regions_of(self, tasks: Sequence[int]) -> list[int]:
-        """The distinct ones, in order. This runs for each task, mostly with one input."""
+        """Returns the distinct regions of the tasks, in order. This is called for each task, mostly with one input."""
         if len(tasks) == 1:
             return [self.owners[tasks[0]]]
         return list(dict.fromkeys(map(self.owners.__getitem__, tasks)))
@@ -99,7 +115,7 @@ class Contraction:
         return max(1, sum(counts) / len(counts)) if counts else 1
 
     def _fits(self, parts: list[int], limits: RegionLimits) -> bool:
-        """A limit that one of the parts already exceeds only must not be exceeded further."""
+        """True if the merged parts stay within the limits. A part that already exceeds a limit raises that limit."""
         reads = input_count = calls = outputs = 0
         for part in parts:
             reads += self.read_elements[part]
@@ -110,27 +126,29 @@ class Contraction:
             return False
         if calls > _CALLS_MAX or (outputs > limits.outputs and outputs > len(parts)):
             return False
-        # The sum counts inner and common inputs too, but spares most regions the exact count.
+        # The sum also counts internal and shared inputs, but as an upper bound it mostly saves the exact count.
         if input_count <= _INPUTS_MAX:
             return True
         input_counts = [len(self.inputs[part]) for part in parts]
         return len(self._inputs_of(parts)) <= max(_INPUTS_MAX, *input_counts)
 
     def _delays_read(self, chosen: list[int], dependent: int) -> bool:
-        """True if a read of unknown cost would wait for another, or for an input that it does not need. Such a read may
-        be all that takes time, so it stays as parallel as in Dask's graph."""
+        """True if the merge would make a read of unknown cost wait for another such read, or for an unrelated input.
+
+        These reads may dominate the run time, so they must stay as parallel as they are in Dask's graph.
+        """
         parts = [*chosen, dependent]
         readers = self._unknown_readers.intersection(parts)
         if len(readers) != 1:
             return len(readers) > 1
         (reader,) = readers
-        # The dependent waits for all of these anyway.
+        # The dependent already waits for all the other parts and their inputs.
         if reader == dependent:
             return False
         return not set(self.inputs[reader]).issuperset(self._inputs_of(parts))
 
     def _inputs_of(self, parts: list[int]) -> tuple[int, ...]:
-        """The distinct inputs of the parts that are not among their tasks."""
+        """Returns the distinct inputs that the parts take from tasks outside of all the parts."""
         inner = set(parts)
         owners = self.owners
         inputs: dict[int, None] = {}
@@ -141,13 +159,13 @@ class Contraction:
         return tuple(inputs)
 
     def _drop_blocked(self, sources: list[int], chosen: list[int]) -> tuple[list[int], int]:
-        """Those of the chosen sources that can rise to the level of the merged region, and that level."""
+        """Returns the chosen sources that can rise to the level of the merged region, and that level."""
         levels = self.levels
         if len(sources) == 1 and sources[0] not in self._dependents:
             return chosen, levels[sources[0]]
         if len(chosen) == len(sources) and self._dependents.keys().isdisjoint(chosen):
             return chosen, max(map(levels.__getitem__, sources))
-        # A source that stays apart raises the level, which may block further ones.
+        # A source that is not merged raises the level, which may block further sources.
         while True:
             joining = set(chosen)
             level = max(levels[source] + (source not in joining) for source in sources)

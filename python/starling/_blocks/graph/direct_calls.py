@@ -1,4 +1,12 @@
-"""Turns `apply(function, [arguments], {})` into a direct call, so that the function's record and rule apply."""
+"""Turns calls of Dask's `apply` into direct calls, so that the real function is recognized and can run natively.
+
+Dask wraps some calls in `apply`, which hides the function among the arguments. Only a call without keyword arguments is
+rewritten::
+
+    before                      after
+
+    apply(f, [x, y], {})        f(x, y)
+"""
 
 from __future__ import annotations
 
@@ -12,7 +20,7 @@ _CONTAINERS: Final = ("dask:NestedContainer.to_container", "dask:_identity_cast"
 
 
 def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, FlatCall]:
-    """The calls of a task by their indices, in the order of their runs."""
+    """Returns the calls of a task by their indices, in execution order, with `apply` removed where possible."""
     calls = {index: structure.calls[index] for index in structure.call_order()}
     for index, (operands, keywords) in list(calls.items()):
         if len(operands) != 4 or keywords or known_name(literals[operands[0][1]]) != "dask:apply":
@@ -24,13 +32,16 @@ def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, 
         constructor = structure.calls[args[1]][0][-1]
         if literals[constructor[1]] is list:
             calls[index] = (function, *items), ()
-            # A nested call has no other user.
+            # Nothing else uses the nested calls that build the list and the dict.
             del calls[args[1]], calls[kwargs[1]]
     return calls
 
 
 def _items_of(operand: Operand, structure: Structure, literals: Sequence[object]) -> tuple[Operand, ...] | None:
-    """`None` unless the operand is a nested call that builds a container, whose only keyword is its constructor."""
+    """Returns the items of the container that the operand builds, or `None` for any other operand.
+
+    A container is built by a nested call whose only keyword argument is the container's constructor.
+    """
     kind, index = operand
     if kind != OperandKind.CALL:
         return None

@@ -1,6 +1,14 @@
-"""Finds the form of each task: what it has in common with the others of its layer.
+"""Finds the *form* of each task: the code and the literals that it shares with other tasks of its layer.
 
-The planner decides from forms alone. The literals of a lazy task are built only when it is sent.
+The tasks of a layer usually differ in only a few literals, which are called *variables*::
+
+    tasks                                   form
+
+    getter(array, (slice(0, 10),))          getter(array, <variable>)
+    getter(array, (slice(10, 20),))
+
+The planner decides from forms alone, so it analyzes a large layer once, and not once for each block. The literals of a
+lazy task (a placeholder for a task of a large layer) are built only when the task is sent.
 """
 
 from __future__ import annotations
@@ -29,15 +37,15 @@ class Form:
 
     code: TaskCode
     example: Sequence[object]
-    """The literals of one of them."""
+    """The literals of one task of this form."""
     variables: set[int] = dataclasses.field(default_factory=set)
-    """The indices of the literals that differ between them."""
+    """The indices of the literals that differ between the tasks."""
     unique_variables: set[int] = dataclasses.field(default_factory=set)
-    """Those that are known to differ between any two."""
+    """The variables that are known to have a different value in every task."""
     are_variables_immutable: bool = True
-    """True if they are only indices, and so hold no function or source that the planner would have to examine."""
+    """True if all variables are array indices, and so hold no function or source that the planner must examine."""
     read_elements: int = 0
-    """The most that one of them reads from sources."""
+    """The largest number of elements that one task reads from its sources."""
 
     def observe(self, literals: Sequence[object]) -> None:
         """Widens the form, so that it fits a task with these literals."""
@@ -54,7 +62,7 @@ class Form:
             self.read_elements = max(self.read_elements, _count_read_elements(self.code, literals))
 
     def adopt(self, parts: Sequence[Form]) -> None:
-        """Makes this the form of tasks whose literals are those of the parts, one after the other."""
+        """Makes this the form of a fused task, whose literals are the concatenated literals of `parts`."""
         example: list[object] = []
         for part in parts:
             offset = len(example)
@@ -69,22 +77,22 @@ class Form:
 
 
 class CompiledLayer:
-    """A layer of lazy tasks that the planner has made itself."""
+    """A layer of lazy tasks that the planner has created, and whose form is therefore already known."""
 
     @property
     def form(self) -> Form:
         raise NotImplementedError
 
     def literals_of(self, key: Key) -> list[object]:
-        """Those of the form's code."""
+        """Returns the literals of a task, in the order in which the form's code takes them."""
         raise NotImplementedError
 
 
 class _Flattened(NamedTuple):
-    """A task that follows no pattern."""
+    """A task that was flattened individually, because no layer's pattern describes it."""
 
     node: GraphNode
-    """It is kept, so that its id stays its own."""
+    """Keeps the node alive, so that its id is not reused."""
     form: Form
     inputs: Sequence[Key]
     literals: Sequence[object]
@@ -96,7 +104,7 @@ class Compiler:
     def __init__(self) -> None:
         self._layer_forms: dict[object, Form] = {}
         self._task_forms: dict[Hashable, Form] = {}
-        # `None` for the chains that Dask rewrites.
+        # The form is `None` for a chain whose slices Dask merges.
         self._chain_forms: dict[tuple[Form, ...], Form | None] = {}
         self._flattened: dict[int, _Flattened] = {}
         self._codes_by_functions: dict[Hashable, TaskCode] = {}
@@ -104,7 +112,7 @@ class Compiler:
         self._join_chain = functools.cache(_join_chain)
 
     def compile(self, node: Any) -> tuple[Form | None, Sequence[Key]]:
-        """The form of a task, and the keys of that form's inputs. A task that takes a future has no form."""
+        """Returns the form of a task and the keys of its inputs. A task that takes a future has no form."""
         if type(node) is LayerTask:
             return self._layer_forms.get(node.layer) or self._compile_layer(node), node.dependencies
         known = self._flattened.get(id(node))
@@ -116,13 +124,13 @@ class Compiler:
         return self._compile_flat(node, flatten_task(inner if type(inner) is Task else node))
 
     def finish(self) -> None:
-        """Gives the chains what has been observed of their tasks."""
+        """Completes the form of each chain from the forms of its steps, now that all tasks have been observed."""
         for parts, form in self._chain_forms.items():
             if form is not None:
                 form.adopt(parts)
 
     def literals_of(self, node: Any) -> Sequence[object]:
-        """For a node that has a form."""
+        """Returns the literals of a node, which must have a form."""
         if type(node) is LayerTask:
             return node.layer.literals_of(node.key) if isinstance(node.layer, CompiledLayer) else node.literals()
         known = self._flattened.get(id(node))
@@ -168,7 +176,7 @@ class Compiler:
         return self._compile_merged(chain) if form is None else (form, inputs)
 
     def _compile_merged(self, chain: ChainTask) -> tuple[Form | None, Sequence[Key]]:
-        """For a chain that selects from a read. Dask makes these one read, so that only the selection is read."""
+        """Compiles a chain that slices a read. Dask merges the two calls, so that only the selection is read."""
         merged = chain.merge_basic_slices() or chain.expand()
         if type(merged) is not ChainTask:
             return self._compile_flat(chain, flatten_task(merged))
@@ -190,25 +198,27 @@ class Compiler:
         return form, task.inputs
 
     def _code_of(self, task: FlatTask, signature: Hashable) -> TaskCode:
-        # The example of a form keeps the functions alive, so their ids stay their own.
+        # The example of a form keeps the functions alive, so their ids are not reused.
         code = self._codes_by_functions.get(signature)
         if code is None:
             code = compile_calls(task.structure, len(task.inputs), task.literals)
-            # flox has other functions for each cohort, whose regions can still share a program.
+            # flox creates new functions for each cohort. Sharing equal code lets those regions share a program.
             value = code.input_count, code.literal_count, code.instructions, code.results
             code = self._codes_by_functions[signature] = self._codes_by_value.setdefault(value, code)
         return code
 
 
 def _signature(task: FlatTask) -> Hashable:
-    """Equal for tasks that make the same calls of the same functions. The types of the other literals count too, since
-    they decide whether a call preserves its inputs."""
+    """Returns a value that is equal for tasks that make the same calls of the same functions.
+
+    The types of the other literals are included, since they decide whether a call preserves its inputs.
+    """
     functions = filter(callable, task.literals)
     return task.structure, *map(id, functions), *map(type, task.literals)
 
 
 def _join_chain(codes: tuple[TaskCode, ...]) -> TaskCode:
-    """The first code takes the chain's inputs, and each other one the result of the code before it."""
+    """Joins the codes of a chain. The first takes the chain's inputs, and each later one takes the previous result."""
     first, *later = codes
     count = len(codes)
     wiring = [Wired(first, tuple(range(count, count + first.input_count)))]
@@ -225,7 +235,7 @@ def _is_index(value: object) -> bool:
 
 
 def _count_read_elements(code: TaskCode, literals: Sequence[object]) -> int:
-    """An estimate from the slices of the reads. An index that another task computes counts as nothing."""
+    """Estimates how many elements the code reads, from its slices. An index that is computed counts as zero."""
     total = 0
     for read in code.reads:
         index_register = read.operands[2]

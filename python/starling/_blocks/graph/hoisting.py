@@ -1,7 +1,17 @@
-"""Computes once what does not depend on the block.
+"""Hoists the calls that many tasks of a layer would repeat into a separate task, which computes them once.
 
-Dask fuses a broadcast operand into each task that takes it: the read of a mask, the cosine of a grid, or the
-factorization of flox's labels.
+Dask fuses a broadcast operand into each task that takes it: for example the read of a mask, the cosine of a grid, or
+the factorization of flox's labels. Here, brackets enclose one task::
+
+    before                          after
+
+                                    [s = cos(read(lat))]
+    [mul(x0, cos(read(lat)))]       [mul(x0, s)]
+    [mul(x1, cos(read(lat)))]       [mul(x1, s)]
+    [mul(x2, cos(read(lat)))]       [mul(x2, s)]
+    [mul(x3, cos(read(lat)))]       [mul(x3, s)]
+
+Only reads, factorizations and the calls that depend on them are considered costly enough for a task of their own.
 """
 
 from __future__ import annotations
@@ -23,12 +33,12 @@ from starling._dask_compat.known_functions import CallRole
 from starling._graph.graph import Key
 
 _SHARING_MIN: Final = 4
-"""A value gets a task of its own if so many tasks share it, on average."""
+"""A value gets a task of its own if, on average, at least this many tasks share it."""
 _COSTLY_ROLES: Final = (CallRole.READS_BLOCK, CallRole.FACTORIZES)
 
 
 def hoist_invariants(table: TaskTable, fusible: set[Key], facts: TaskFacts, has_separate_outcomes: bool) -> None:
-    """Moves what the tasks of a layer share to new tasks."""
+    """Moves the costly calls that the tasks of a layer share into new tasks, which are appended to the table."""
     candidates: dict[Form, dict[int, frozenset[int]]] = {}
     for form in table.distinct_forms():
         if _may_hoist(form.code, facts.has_retries) and (registers := _find_candidates(form)):
@@ -41,7 +51,7 @@ def hoist_invariants(table: TaskTable, fusible: set[Key], facts: TaskFacts, has_
     groups: dict[Hashable, list[int]] = defaultdict(list)
     for task in np.flatnonzero(table.select_forms(candidates)).tolist():
         if table.keys[task] in fusible:
-            # A task that may not share with those of other futures gets a group for its own.
+            # If a task must not share a read with the tasks of other futures, it is grouped by its futures too.
             outcome = outcomes[task] if outcomes and not _may_hoist_for_futures(task, facts) else None
             groups[table.layers[task], table.forms[task], outcome].append(task)
     for number, members in enumerate(groups.values()):
@@ -51,10 +61,11 @@ def hoist_invariants(table: TaskTable, fusible: set[Key], facts: TaskFacts, has_
 
 
 def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
-    """The costly registers that tasks might share, each with the inputs and variables that decide its value."""
+    """Returns the costly registers that tasks might share, each with the inputs and variables that determine it."""
     code = form.code
     unique = {code.input_count + at for at in form.unique_variables}
-    # For each register, the inputs and variables on which it depends. Tasks that agree in those can share its value.
+    # For each register, the inputs and variables on which it depends. Tasks that agree in all of them can share the
+    # register's value.
     deciding: list[frozenset[int]] = []
     for register in range(code.value_count):
         may_vary = register < code.input_count or register - code.input_count in form.variables
@@ -64,12 +75,15 @@ def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
         deciding.append(frozenset().union(*(deciding[operand] for operand in instruction.operands)))
         if instruction.role in _COSTLY_ROLES or not costly.isdisjoint(instruction.operands):
             costly.add(register)
-    # What depends on a slice that each task has for itself is never shared.
+    # A value that depends on a slice that is unique to each task is never shared.
     return {register: deciding[register] for register in costly if unique.isdisjoint(deciding[register])}
 
 
 def _may_hoist(code: TaskCode, has_retries: bool) -> bool:
-    """The last instruction gives the task's own result, and so stays. It may be a write."""
+    """True if the code has a costly call that may be hoisted.
+
+    The last instruction computes the task's own result, so it is never hoisted, and it is allowed to be a write.
+    """
     inner = code.instructions[:-1]
     if not any(instruction.role in _COSTLY_ROLES for instruction in inner):
         return False
@@ -78,7 +92,10 @@ def _may_hoist(code: TaskCode, has_retries: bool) -> bool:
 
 
 def _may_hoist_for_futures(task: int, facts: TaskFacts) -> bool:
-    """For a task whose code may be hoisted from, so that only its sources are in question."""
+    """True if the task may share hoisted reads with the tasks of other futures.
+
+    The task's code has already passed `_may_hoist`, so only the sources of its reads are checked.
+    """
     hoisted = Facts(reads=facts.of(task).reads)
     return bool(may_join(hoisted, ONLY_COMPUTES, Join.HOISTED_FOR_FUTURES, facts.has_retries))
 
@@ -103,7 +120,7 @@ class _Group:
             if len(set(identities)) * _SHARING_MIN <= len(identities):
                 repeated[deciding] = identities
         shared = {register: repeated[deciding] for register, deciding in candidates.items() if deciding in repeated}
-        # If whole tasks are equal, nothing would be left of them.
+        # If the final result is shared too, hoisting would leave the tasks empty.
         if not shared or code.results[0] in shared:
             return
         rest = code.extract(code.results[0], shared)
@@ -125,7 +142,7 @@ class _Group:
         return [self._table.literals_of(task) for task in self._members]
 
     def _identify(self, registers: frozenset[int]) -> Sequence[Hashable]:
-        """For each task, a value that is equal only if these registers cannot be told apart."""
+        """Returns a value for each task, which is equal for two tasks only if they agree in all these registers."""
         if not registers:
             return [()] * len(self._members)
         columns = [self._column(register) for register in registers]
@@ -151,7 +168,7 @@ class _Group:
 
 
 def _identity(literal: object) -> Hashable:
-    """Equal only for literals that cannot be told apart."""
+    """Returns a value that is equal only for interchangeable literals."""
     if type(literal) is tuple:
         return tuple(map(_identity, literal))
     if type(literal) is slice:

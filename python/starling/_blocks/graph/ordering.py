@@ -1,4 +1,11 @@
-"""The order in which the tasks of a region run."""
+"""Orders the tasks inside a region, so that its program holds few blocks in memory at a time.
+
+A region runs sequentially, and a block is freed by its last use. So a task runs as soon as its inputs are ready. If
+`sum` and `max` both use the blocks `a` and `b`::
+
+    layer by layer:  a, b, sum(a), sum(b), max(a), max(b)      holds both blocks
+    this order:      a, max(a), sum(a), b, max(b), sum(b)      holds one block
+"""
 
 from __future__ import annotations
 
@@ -6,8 +13,10 @@ from collections.abc import Sequence
 
 
 def order_region(sources: Sequence[Sequence[int]], outputs: Sequence[int]) -> list[int]:
-    """An order in which few blocks are alive at a time: depth first, and each task as soon as it is ready. `sources`
-    has the distinct inputs of each task that are in the region too."""
+    """Returns a depth-first order of a region's tasks, in which each task runs as soon as it is ready.
+
+    `sources` has the distinct inputs of each task that are in the region too.
+    """
     dependents: list[list[int]] = [[] for _ in sources]
     for task, own in enumerate(sources):
         for source in own:
@@ -26,6 +35,6 @@ def order_region(sources: Sequence[Sequence[int]], outputs: Sequence[int]) -> li
             for dependent in dependents[task]:
                 missing_counts[dependent] -= 1
                 if not missing_counts[dependent]:
-                    # It runs next, so that it may free this block.
+                    # The dependent runs next, since it may be the last use of this block.
                     stack.append(dependent)
     return list(order)

@@ -1,8 +1,13 @@
-"""How the results of a region reach other tasks.
+"""Decides how the results of a region with several results reach other tasks.
 
-Several results are the parts of one output, which are freed together. So a small result that may live long gets a task
-that copies it, and does not keep large ones alive. The cluster gives a task the same part of all its inputs, so the
-results that one task takes get the same number.
+The results are the numbered *parts* of one task output, and all parts are freed together. A small result that lives
+long would keep the large results in memory, so it gets a task that copies it out::
+
+    [region] -+- part 0, a block ---------------------> [dependent]
+              +- part 1, a partial sum ---> [copy] ---> [dependent]
+
+The cluster gives a task the same part of all its inputs. So results of different regions that one task takes directly
+need the same part number, which `number_parts` arranges.
 """
 
 from __future__ import annotations
@@ -25,8 +30,10 @@ def keeps_size(code: TaskCode, result: int) -> bool:
 def number_parts(
     outputs: Sequence[Sequence[int]], readers: Mapping[int, Collection[Hashable]]
 ) -> list[list[int | None]]:
-    """For each region, its results at the positions of their numbers. `readers` has the tasks that take a part
-    itself."""
+    """Assigns the part numbers. Returns a list of results for each region, with `None` at the unused numbers.
+
+    `outputs` has the results of each region. `readers` maps a result to the tasks that take it without a copy.
+    """
     taken_with: dict[Hashable, list[int]] = {}
     for task, own in readers.items():
         for reader in own:
@@ -37,7 +44,7 @@ def number_parts(
     numbered: list[dict[int, int]] = [{} for _ in outputs]
     done: set[int] = set()
     for first in region_of:
-        # One result of each region, among those that readers connect with this one.
+        # Collect the results that are connected to this one through common readers, at most one from each region.
         group: dict[int, int] = {}
         stack = [first]
         while stack:
@@ -48,13 +55,14 @@ def number_parts(
             done.add(task)
             for reader in readers.get(task, ()):
                 stack += taken_with.pop(reader, ())
-        # They get the first number that is free in all their regions.
+        # The group gets the first number that is free in all its regions.
         number = 0
         while any(number in numbered[region] for region in group):
             number += 1
         for region, task in group.items():
             numbered[region][number] = task
-    # The number of parts must agree too. Regions with far fewer keep their own, and their readers get copies.
+    # The regions must also agree in their number of parts, so they are padded. A region with far fewer parts keeps its
+    # own count, and its readers get copies.
     totals = sorted({max(parts) + 1 for parts in numbered}, reverse=True)
     for at in range(1, len(totals)):
         if totals[at - 1] - totals[at] <= _SPARE_PARTS_MAX:

@@ -1,6 +1,10 @@
-"""Decides which tasks of arrays run as one.
+"""Plans which tasks of arrays are fused, and which run as programs. The graph itself is not changed.
 
-Only tasks that the same futures need are joined, and only those that `may_join` allows in a region.
+`plan_fusion` builds the table of tasks, hoists repeated calls, and groups the tasks into regions. `rewriting.py` then
+applies the plan.
+
+Fusion must not change what a failure or a retry does. So tasks are fused only if the same futures need them, and if
+`may_join` allows them in a region.
 """
 
 from __future__ import annotations
@@ -23,24 +27,24 @@ from starling._graph.graph import Key, TaskGraph
 class FusionPlan:
     table: TaskTable
     hoisted_count: int
-    """The last tasks of the table are new, and compute what several others share."""
+    """The number of tasks that hoisting has appended to the table."""
     regions: list[list[int]]
-    """The tasks that run as one."""
+    """The tasks of each region, which are fused into one task."""
     owners: Numbers
-    """For each task, a number that it shares only with those of its region."""
+    """For each task, the number of its region, or its own number if it is in no region."""
     crossings: Edges
     """The dependencies between different owners."""
     is_kept: Mask
-    """The result is needed by itself."""
+    """For each task, whether its result must remain available under its own key."""
     is_exported: Mask
-    """The result leaves its task or region."""
+    """For each task, whether its result is kept, or is used outside of the task's region."""
     is_merged: Mask
     is_program: Mask
-    """False for a task that stays as Dask has made it."""
+    """For each task, whether it runs as a program. The other tasks stay as Dask has built them."""
 
 
 def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> FusionPlan:
-    """Only the `fusible` tasks may run as a part of another."""
+    """Plans the fusion of a graph. Only the `fusible` tasks may run as a part of another task."""
     table = TaskTable(graph, compiler)
     given_count = len(table)
     facts = TaskFacts(table, graph.has_retries)
@@ -49,7 +53,7 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     edges = Edges.of(table.sources)
 
     is_kept = table.select_keys(graph.kept_keys())
-    # A hoisted task exists to be shared, and so joins no dependent.
+    # A hoisted task exists to be shared, so it must not be fused back into a dependent.
     is_kept[given_count:] = True
     is_end = is_kept | _find_borders(table, edges) if graph.has_separate_outcomes else is_kept
     is_mergeable = _find_mergeable(table, fusible, facts)
@@ -63,9 +67,9 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     is_exported = is_kept.copy()
     is_exported[crossings.sources] = True
     is_merged = owners >= len(table)
-    # The interpreter costs time, so a single task needs a rule that gains more.
+    # Interpreting a program has an overhead, so an unfused task needs a native rule that outweighs it.
     is_program = is_merged | table.select_forms(form for form in forms if form.code.is_worthwhile)
-    # Hoisting has changed the code of these.
+    # The hoisted tasks and their dependents have new code, which exists only as a program.
     is_program[given_count:] = True
     is_program[edges.readers[edges.sources >= given_count]] = True
     hoisted_count = len(table) - given_count
@@ -96,7 +100,7 @@ def _find_mergeable(table: TaskTable, fusible: set[Key], facts: TaskFacts) -> Ma
 
 
 def _find_borders(table: TaskTable, edges: Edges) -> Mask:
-    """The tasks that are needed by other futures than one of their dependents."""
+    """Marks each task that has a dependent which is not needed by the same futures as the task itself."""
     is_border = np.zeros(len(table), np.bool_)
     outcomes = np.array(number_outcomes(table.sources, table.traverse().order, set(table.wanted)))
     is_border[edges.sources[outcomes[edges.sources] != outcomes[edges.readers]]] = True
@@ -104,7 +108,7 @@ def _find_borders(table: TaskTable, edges: Edges) -> Mask:
 
 
 def _number_owners(task_count: int, regions: list[list[int]]) -> Numbers:
-    """The numbers of regions follow those of the tasks."""
+    """Returns `FusionPlan.owners`. Regions are numbered from `task_count`, so that they differ from all tasks."""
     owners = list(range(task_count))
     for owner, members in enumerate(regions, task_count):
         for task in members:

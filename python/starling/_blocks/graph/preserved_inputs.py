@@ -1,7 +1,8 @@
-"""Tells the calls that *preserve their inputs*: they are known to change no array.
+"""Decides whether a call *preserves its inputs*, which means that it is known to modify no array.
 
-Only those get lazy blocks, or share arrays with other steps. A record does not suffice, since many known functions take
-an output as an argument, or a function of the user.
+Only such a call may take lazily computed blocks, or share arrays with other steps of a fused task. Knowing the function
+is not enough, since many known functions accept an output array or a function of the user. For example, `np.add(x, 1)`
+preserves its inputs, but `np.add(x, 1, out=x)` and `np.add(x, 1, x)` do not.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class Part(NamedTuple):
 
 
 def parts_of(function: Any) -> Iterator[Part]:
-    """In the order of their calls."""
+    """Yields the functions that a partial, curried or composed function calls, in the order of the calls."""
     function = unwrap(function)
     if type(function) is functools.partial or is_toolz(function, "curry"):
         first, *later = parts_of(function.func)
@@ -40,7 +41,10 @@ def parts_of(function: Any) -> Iterator[Part]:
 
 
 def call_preserves_inputs(function: object, count: int, keywords: Sequence[str], literals: Sequence[object]) -> bool:
-    """For a call with `count` positional arguments. `literals` are those of its arguments that no task computes."""
+    """True if a call with `count` positional arguments is known to modify no array.
+
+    `literals` are the constant arguments of the call, which no task computes.
+    """
     if not _CHANGING_KEYWORDS.isdisjoint(keywords) or not all(map(_is_harmless_value, literals)):
         return False
     first, *later = parts_of(function)
@@ -50,10 +54,11 @@ def call_preserves_inputs(function: object, count: int, keywords: Sequence[str],
     if record is None:
         return _is_harmless_value(function)
     if record.name == "dask:apply" and not first.args and not later:
-        # Its keywords are computed, and may name an output. But this function, with which scans start, has none.
+        # The keyword arguments of `apply` are computed, so they may include `out`. But `full_like`, with which scans
+        # start, has no such parameter.
         return bool(literals) and known_name(literals[0]) == "numpy:full_like"
     if record.access is Access.WRITES:
-        # Other targets may keep the block, or change it.
+        # A target other than a Zarr array may keep the block, or modify it.
         writes_zarr = any(type(literal).__module__.startswith("zarr.") for literal in literals)
         return writes_zarr and not record.changes_arguments and not later and _has_harmless_arguments(first)
     count_max = first.function.nin if record.name == UFUNC else record.positional_max
@@ -63,7 +68,7 @@ def call_preserves_inputs(function: object, count: int, keywords: Sequence[str],
 
 
 def _is_harmless_value(value: Any) -> bool:
-    """False if the value has a function that may change an array, or write."""
+    """False if the value contains a function that may modify an array, or write."""
     kind = type(value)
     if kind in (tuple, list, dict):
         return all(map(_is_harmless_value, _without_scalars(value.values() if kind is dict else value)))
@@ -75,7 +80,7 @@ def _is_harmless_value(value: Any) -> bool:
 
 
 def _without_scalars(values: Iterable[object]) -> list[object]:
-    """Most arguments are scalars, and this spares a call for each."""
+    """Drops the scalars, which are most arguments. That saves a function call for each."""
     return [value for value in values if type(value) not in _SCALARS]
 
 
@@ -87,7 +92,7 @@ def _is_harmless_function(function: object) -> bool:
 
 
 def _may_work_in_place(function: object) -> bool:
-    """With `copy=False`, as `nan_to_num` does."""
+    """True if `copy=False` may make the function modify its argument, as it does for `nan_to_num`."""
     return known_name(function) != "dask:astype"
 
 
@@ -98,7 +103,7 @@ def _has_harmless_arguments(part: Part) -> bool:
 
 
 def _is_of_flox(attribute: object) -> bool:
-    """False for an attribute of an aggregation that has a function of the user."""
+    """False if an attribute of a flox aggregation contains a function of the user."""
     if type(attribute) is tuple:
         return all(map(_is_of_flox, attribute))
     if not callable(attribute):

@@ -1,4 +1,8 @@
-"""The tasks that run one program, as a layer of lazy tasks. A region's literals are built when it is sent."""
+"""Represents all regions that run the same program as one layer of lazy tasks.
+
+Building a `Task` with its literals for each region of a large graph would cost the client time and memory. A lazy task
+holds only its key and its dependencies, and its literals are built when it is sent.
+"""
 
 from __future__ import annotations
 

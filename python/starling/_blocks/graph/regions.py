@@ -1,8 +1,31 @@
-"""Groups tasks into regions, each of which runs as one task. Only the graph decides, and not the cluster.
+"""Groups tasks into *regions*, each of which is fused into one task.
 
-A block is *aligned* with a dependent if neither has another partner in the layer of the other. A block whose dependents
-are all aligned stays in their region, so the layers keep their widths. Then the first levels of a reduction join the
-regions of their partial results, as long as those are small. No region has two reads of an unknown cost.
+Blocks that stay inside a region need not be stored or transferred. The grouping has two phases. In the diagrams,
+brackets enclose one task.
+
+First, each block is fused with its dependents if it is *aligned* with all of them. A block and a dependent are aligned
+if the dependent takes no other block of that layer, and no other task of the dependent's layer takes the block. So
+there are still as many parallel tasks as blocks::
+
+    before                              after
+
+    [read 0] -+-> [sum 0]               [read 0, sum 0, max 0]
+              +-> [max 0]
+    [read 1] -+-> [sum 1]               [read 1, sum 1, max 1]
+              +-> [max 1]
+    ...                                 ...
+
+Second, the first levels of a tree reduction are fused with the regions of their partial results, as long as these
+regions read little::
+
+    before                              after
+
+    [read 0, sum 0] -+-> [combine]      [read 0, sum 0, read 1, sum 1, combine]
+    [read 1, sum 1] -+
+    ...                                 ...
+
+A region has at most one task with reads of unknown cost, so that slow reads stay parallel. The regions depend only on
+the graph, and never on the size of the cluster, because they determine the order of floating-point sums.
 """
 
 from __future__ import annotations
@@ -18,20 +41,26 @@ from starling._blocks.graph.forms import Form
 from starling._blocks.graph.table import Edges, Mask, Numbers, TaskTable
 
 _READ_ELEMENTS_MAX: Final = 32 * 1024 * 1024
-"""Branches join only while they read so many elements together: in `float32`, Dask's default size of one block."""
+"""The most elements that the fused branches of a region may read. In `float32`, this is Dask's default block size."""
 _OUTPUTS_MIN: Final = 4
-"""A region computes all its results at once. Beyond so many, as many blocks must fit twice that limit."""
+"""A region may always have this many results. It holds all its results at once, so more are allowed only if that many
+blocks fit into twice `_READ_ELEMENTS_MAX`."""
 _WIDTH_MIN: Final = 4
-"""The branches of a narrower layer stay apart, and run in parallel."""
+"""The branches of a layer with fewer tasks are not fused, so that they run in parallel."""
 _REDUCING_REGIONS_MIN: Final = 256
-"""A region that combines partial results reads at most this share of the graph's elements. The number of regions
-decides the order of sums, so it cannot follow the cluster, and has to suffice for a large one."""
+"""A region that combines partial results reads at most the graph's elements divided by this number.
+
+The number of regions determines the order of sums. So it must not depend on the cluster, and has to suffice for a large
+cluster.
+"""
 _SPLIT_ELEMENTS_MIN: Final = 4_000_000
-"""It may always read so many for each of its results, since moving a result costs almost as much as reading them."""
+"""A region may still read this many elements for each of its results, since transferring a result costs almost as much
+as reading that many."""
 _REMOTE_SPLIT_ELEMENTS_MIN: Final = 8_000_000
-"""The same for a remote store. A task sends its requests together, and each further one has to open its files again."""
+"""Replaces `_SPLIT_ELEMENTS_MIN` for remote stores. A task sends its requests together, and each additional task has to
+open its files again."""
 _SMALL_GRAPH_REGIONS_MIN: Final = 8
-"""But even a small graph keeps this number of regions."""
+"""Overrides the two minimums above, so that even a small graph keeps this number of regions."""
 _ROUNDS_MAX: Final = 3
 
 
@@ -44,7 +73,7 @@ class Readers(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class _Tasks:
-    """Those of the table, followed by the junctions."""
+    """The tasks of the table, followed by the junctions that `_add_junctions` has added."""
 
     sources: list[tuple[int, ...]]
     edges: Edges
@@ -53,7 +82,7 @@ class _Tasks:
     is_mergeable: Mask
     is_end: Mask
     order: list[int]
-    """Those that have sources, by their depth."""
+    """The tasks that have inputs, sorted by depth."""
 
     def count_uses(self) -> Numbers:
         return np.bincount(self.edges.sources, minlength=len(self.sources))
@@ -62,12 +91,15 @@ class _Tasks:
 def find_regions(
     table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask, readers: Readers, block_elements: int
 ) -> list[list[int]]:
-    """The tasks of each region with several. An *end* joins no dependent. A block that a task generates counts as one
-    that it reads, with `block_elements`."""
+    """Returns the tasks of each region that has more than one.
+
+    A task that `is_end` marks is not fused with its dependents. A block that a task generates counts as a read of
+    `block_elements` elements.
+    """
     if not is_mergeable.any():
         return []
     tasks = _add_junctions(_describe_tasks(table, edges, is_mergeable, is_end))
-    # A task *gathers* if it takes several blocks of one layer. These are aligned with no task.
+    # A task *gathers* if it takes several blocks of one layer. Those blocks are not aligned with any task.
     is_gathered = _are_repeated(tasks.edges.readers, tasks.layers[tasks.edges.sources])
     gathers = set(tasks.edges.readers[is_gathered].tolist())
     is_exported = _find_unaligned(tasks) | tasks.is_end
@@ -75,8 +107,8 @@ def find_regions(
     calls, reads = _measure_tasks(tasks, block_elements)
     limits = RegionLimits(_READ_ELEMENTS_MAX, max(_OUTPUTS_MIN, 2 * _READ_ELEMENTS_MAX // max(1, block_elements)))
 
-    # A block that leaves its region anyway would keep the region's other results alive. So each round starts afresh,
-    # and keeps apart the blocks that the round before could not join with all their dependents.
+    # A block that has to leave its region anyway would keep the region's other results in memory. So each round starts
+    # over, and excludes the blocks that the previous round could not fuse with all their dependents.
     for _ in range(_ROUNDS_MAX):
         regions = Contraction(tasks.sources, calls, reads, is_exported.tolist(), readers.of_unknown_cost)
         leaving = _align(regions, tasks, set(np.flatnonzero(~is_exported).tolist()), gathers, limits)
@@ -104,7 +136,10 @@ def _combined_reads_max(total: int, split_elements: float) -> float:
 
 
 def _is_worth_fusing(table: TaskTable, members: list[int], is_exported: Mask) -> bool:
-    """Several results of mere selections would each need a task that copies them out."""
+    """False for a region with several results and no worthwhile native rule, such as one that only slices.
+
+    Fusing would gain nothing there, and each result would need a task that copies it out.
+    """
     return any(table.form_of(task).code.is_worthwhile for task in members) or bool(is_exported[members].sum() <= 1)
 
 
@@ -118,8 +153,16 @@ def _describe_tasks(table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: 
 
 
 def _add_junctions(tasks: _Tasks) -> _Tasks:
-    """Puts a *junction* after each block of an unknown function that only known ones take. It stands for an identity,
-    so the consumers form a region with each other, although the block's own task stays outside."""
+    """Inserts a *junction* after each block of an unknown function that has several dependents, all mergeable.
+
+    A junction is a placeholder for an identity task, and never runs. The dependents align with the junction, so they
+    form one region, although the unknown function stays outside::
+
+        before                  with the junction               after
+
+        [f] -+-> [sum]          [f] -> junction -+-> [sum]      [f] -> [sum, max]
+             +-> [max]                           +-> [max]
+    """
     unknown = {form for form in set(tasks.forms) if form is not None and not form.code.preserves_inputs}
     if not unknown:
         return tasks
@@ -160,13 +203,13 @@ def _are_repeated(first: Numbers, second: Numbers) -> Mask:
 
 
 def _find_unaligned(tasks: _Tasks) -> Mask:
-    """The blocks that cannot stay in the region of a dependent, apart from the gathered ones."""
+    """Marks the blocks that cannot be fused with their dependents. The caller adds the gathered blocks."""
     sources, readers = tasks.edges
     is_unaligned = ~tasks.is_mergeable
     is_unaligned[sources[~tasks.is_mergeable[readers]]] = True
     # Several tasks of one layer take the block.
     is_unaligned[sources[_are_repeated(sources, tasks.layers[readers])]] = True
-    # The branches of narrow layers are all that can run in parallel.
+    # In narrow layers, the branches are the only source of parallelism.
     is_narrow = np.bincount(tasks.layers)[tasks.layers] < _WIDTH_MIN
     is_branch = (np.bincount(readers)[readers] > 1) | (tasks.count_uses()[sources] > 1)
     is_unaligned[sources[is_narrow[sources] & is_narrow[readers] & is_branch]] = True
@@ -174,7 +217,7 @@ def _find_unaligned(tasks: _Tasks) -> Mask:
 
 
 def _measure_tasks(tasks: _Tasks, block_elements: int) -> tuple[list[int], list[int]]:
-    """The number of each task's calls, and that of the elements that it reads if it is mergeable."""
+    """Returns the number of calls of each task, and the number of elements that each mergeable task reads."""
     calls: dict[Form | None, int] = {None: 0}
     reads: dict[Form | None, int] = {None: 0}
     for form in set(tasks.forms):
@@ -188,7 +231,7 @@ def _measure_tasks(tasks: _Tasks, block_elements: int) -> tuple[list[int], list[
 
 
 def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[int], limits: RegionLimits) -> set[int]:
-    """Returns the aligned blocks that still leave their regions."""
+    """Fuses the aligned blocks with their dependents. Returns the blocks that another region still needs."""
     if not aligned:
         return set()
     layers = tasks.layers.tolist()
@@ -211,7 +254,7 @@ def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[
 
 
 def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], limits: RegionLimits) -> None:
-    """Joins a step of a reduction with the regions of its partial results, if nothing else needs those."""
+    """Fuses each combining step of a reduction with the regions of its partial results, if only it needs them."""
     forms = [form for form in set(tasks.forms) if form is not None]
     combining = {form for form in forms if form.code.combines_partials or form.code.selects_from_concatenation}
     if not combining or not limits.read_elements:
@@ -228,10 +271,10 @@ def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], li
         chosen = regions.regions_of(partials)
         if region in chosen:
             chosen.remove(region)
-        # Only what a branch reads tells its size.
+        # The size of a branch is known only from its reads, so a branch without reads is not fused.
         return chosen if all(regions.read_elements[branch] for branch in chosen) else []
 
-    # If nothing was aligned, all levels are 0, and the order stays that by depth.
+    # If nothing was aligned, all levels are 0, and the stable sort keeps the order by depth.
     order = [region for region in regions.regions_of(tasks.order) if regions.inputs[region]]
     order.sort(key=regions.levels.__getitem__)
     regions.contract(order, partials_of, gathers, limits)

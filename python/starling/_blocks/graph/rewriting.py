@@ -1,6 +1,23 @@
-"""Replaces the tasks of arrays by programs, as a `FusionPlan` says.
+"""Applies a `FusionPlan` to the graph: replaces each region, and each task that gains from it, by a program.
 
-The program of a region is built once, and repeated for all regions of the same shape.
+A region with one result becomes a task with that result's key, so its dependents need no change::
+
+    before                          after
+
+    a = getter(array, slices)       c = run_program(program, *literals)
+    b = sub(a, 273)
+    c = mul(a, b)
+
+A region with several results gets a new key, and each of the old keys selects one part of its output (see
+`outputs.py`)::
+
+    before                          after
+
+    a = getter(array, slices)       fused = run_program(program, *literals)
+    b = sub(a, 273)                 b = getitem(fused, 0)
+    c = mul(a, 2)                   c = getitem(fused, 1)
+
+A program contains no literals, so it is built once, and shared by all regions of the same shape.
 """
 
 from __future__ import annotations
@@ -27,7 +44,7 @@ from starling._graph.graph import Key, TaskGraph
 
 
 class _Joined(NamedTuple):
-    """The tasks of a region as one code."""
+    """The tasks of a region, compiled to a single `TaskCode`."""
 
     code: TaskCode
     members: Sequence[int]
@@ -99,8 +116,11 @@ class Rewriter:
         return _Joined(code, members, tuple(forms), inputs, outputs)
 
     def _find_direct_readers(self, regions: Sequence[_Joined]) -> dict[int, set[int]]:
-        """The results that need no copy, with the owners of their readers. They are those of the blocks' size, or else
-        the partial results."""
+        """Finds the results that other tasks take directly, without a copy. Maps each to the owners of its readers.
+
+        If a region has results as large as a block, those are taken directly. Otherwise the partial results of
+        reductions are. A result that the graph must keep is always copied.
+        """
         plan = self._plan
         sources, readers = plan.crossings
         combines = self._table.select_forms(
@@ -137,7 +157,7 @@ class Rewriter:
                 continue
             part = key = keys[task]
             if task not in direct:
-                # The selection of a part never runs. This task does, and its copy outlives the other parts.
+                # Selecting a part is not a real task. This task does run, so its copy can outlive the other parts.
                 part = (f"part-{key[0]}", *key[1:])
                 tasks[key] = Task(key, operator.getitem, List(TaskRef(part)), 0)
             tasks[part] = Task(part, operator.getitem, TaskRef(region), number)
@@ -166,7 +186,7 @@ class Rewriter:
 def _find_private(graph: TaskGraph, plan: FusionPlan) -> list[bool]:
     """For each task, whether only programs take its result."""
     if graph.saver.observes_tasks:
-        # A saved result may go to a run without rules.
+        # A result that the journal saves may be loaded by a run without native kernels.
         return [False] * len(plan.table)
     is_private = ~plan.is_kept
     is_private[plan.crossings.sources[~plan.is_program[plan.crossings.readers]]] = False
@@ -174,7 +194,7 @@ def _find_private(graph: TaskGraph, plan: FusionPlan) -> list[bool]:
 
 
 def _join_shape(codes: tuple[TaskCode, ...], operands: tuple[int, ...], outputs: tuple[int, ...]) -> TaskCode:
-    """`operands` has the `Wired.sources` of all codes, one after the other."""
+    """Joins the codes of a region. `operands` is the concatenation of the `Wired.sources` of all codes."""
     remaining = iter(operands)
     wiring = [Wired(code, tuple(itertools.islice(remaining, code.input_count))) for code in codes]
     # The members have the first positions, and the region's inputs the others.

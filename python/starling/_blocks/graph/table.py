@@ -1,8 +1,9 @@
-"""The tasks of a graph as numbers, with a list for each of their properties. An object for each task would take several
-times the time and the memory.
+"""Numbers the tasks of a graph, and stores each of their properties in a list.
 
-Building the table is the largest part of planning, as profiles of the client show. So its loops over all tasks look up
-numbers by `map`, which runs in C.
+The planner works on this table, since an object for each task would take several times the time and the memory.
+
+Building the table is the largest part of planning, as profiles of the client show. So the loops over all tasks look up
+numbers with `map`, which runs in C.
 """
 
 from __future__ import annotations
@@ -46,13 +47,13 @@ class Edges(NamedTuple):
 
 class Traversal(NamedTuple):
     order: list[int]
-    """Depth first from the results, and each task after its inputs. So neighboring blocks are close to each other."""
+    """The tasks in depth-first topological order, in which neighboring blocks are close to each other."""
     depths: list[int]
     """The length of each task's longest path from a root."""
 
 
 class _Numbering(dict[Key, int]):
-    """Resolves aliases, and gives a negative number to each other key that is no task."""
+    """Maps keys to numbers. Resolves aliases, and gives a negative number to each key that is not a task."""
 
     def __init__(self, graph: TaskGraph, keys: Iterable[Key], value_keys: list[Key]) -> None:
         super().__init__(zip(keys, itertools.count()))
@@ -70,9 +71,9 @@ class _Numbering(dict[Key, int]):
 
 
 class TaskTable:
-    """Tasks have the numbers from 0. The values of the graph, and futures, have negative ones.
+    """The tasks of a graph, numbered from 0. Constant values and futures have negative numbers.
 
-    Lazy programs refer to the table, so it must not refer to the graph.
+    Lazy tasks keep the table alive, so the table must not refer to the graph.
     """
 
     def __init__(self, graph: TaskGraph, compiler: Compiler) -> None:
@@ -84,11 +85,11 @@ class TaskTable:
         self.keys = [key for key, node in graph.nodes.items() if not isinstance(node, _VALUE_CLASSES)]
         self.layers = [key[0] if type(key) is tuple and key else key for key in self.keys]
         self.forms: list[Form | None] = []
-        """`None` for a task that has to stay as it is."""
+        """The form of each task, or `None` for a task that must not be rewritten."""
         self.inputs: list[tuple[int, ...]] = []
-        """Those of each task's code."""
+        """The inputs of each task, in the order in which its code takes them."""
         self.sources: list[tuple[int, ...]] = []
-        """The distinct tasks among them."""
+        """The distinct inputs of each task that are tasks themselves."""
         numbers = _Numbering(graph, self.keys, self._value_keys)
         self._add_rows(graph, numbers)
         self.wanted = _tasks_among(tuple([numbers[key] for key in graph.wanted]))
@@ -122,7 +123,7 @@ class TaskTable:
         return self._nodes[self.keys[task]]
 
     def is_added(self, task: int) -> bool:
-        """Such a task has no node."""
+        """True for a task that hoisting has added, which has no node in the graph."""
         return self.keys[task] not in self._nodes
 
     def form_of(self, task: int) -> Form:
@@ -136,7 +137,7 @@ class TaskTable:
         return self._compiler.literals_of(self.node_of(task))
 
     def read_sources(self, task: int) -> list[object]:
-        """What each read of a task reads from, or `None` if that is computed."""
+        """Returns the source of each read of a task, or `None` for a source that is computed."""
         form = self.form_of(task)
         found = []
         for register in form.code.source_registers:
@@ -161,7 +162,7 @@ class TaskTable:
         return [form for form in dict.fromkeys(self.forms) if form is not None]
 
     def add(self, key: Key, form: Form, inputs: tuple[int, ...], literals: Sequence[object]) -> int:
-        """Returns the number of the new task."""
+        """Appends a task, and returns its number."""
         task = len(self)
         self.keys.append(key)
         self.layers.append(key[0])
@@ -180,7 +181,7 @@ class TaskTable:
         self._traversal = None
 
     def traverse(self) -> Traversal:
-        """Raises `RuntimeError` for a cycle."""
+        """Returns the order and the depths of the tasks, which are cached. Raises `RuntimeError` for a cycle."""
         if self._traversal is not None:
             return self._traversal
         sources = self.sources
@@ -209,7 +210,7 @@ class TaskTable:
 
 
 def _tasks_among(inputs: tuple[int, ...]) -> tuple[int, ...]:
-    """The distinct inputs that are tasks. Mostly these are none or all of them, which needs no new tuple."""
+    """Returns the distinct inputs that are tasks. Usually all or none of them are, and no new tuple is needed."""
     if not inputs or max(inputs) < 0:
         return ()
     if min(inputs) >= 0 and len(set(inputs)) == len(inputs):
@@ -221,5 +222,5 @@ def _may_rewrite(graph: TaskGraph, key: Key, node: GraphNode) -> bool:
     if not isinstance(node, TASK_CLASSES) or node.block_fusion or key in graph.actors:
         return False
     selection = selection_of(node) if graph.splits else None
-    # The selection of a part never runs.
+    # Selecting a part of a task's output is not a real task, so there is nothing to rewrite.
     return selection is None or graph.resolve(selection[0]) not in graph.splits

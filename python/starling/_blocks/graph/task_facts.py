@@ -1,4 +1,8 @@
-"""Finds the `Facts` of the tasks of a table: those of their code, and what they read from."""
+"""Finds the `Facts` of each task: the side effects from which `may_join` decides whether fusing it is safe.
+
+A task's code shows that it reads, but not whether the source is a local array, a remote store or an unknown object.
+That determines whether the read is safe to repeat and how long it may take, so this module examines the sources too.
+"""
 
 from __future__ import annotations
 
@@ -11,17 +15,17 @@ from starling._dask_compat.sources import Repeat, class_name, repeat_for
 
 
 class TaskFacts:
-    """For the tasks that have forms. Examines each source once."""
+    """The facts of the tasks that have forms. Each source is examined only once."""
 
     def __init__(self, table: TaskTable, has_retries: bool) -> None:
         self._table = table
         self.has_retries = has_retries
         self._by_reads: dict[Hashable, Facts] = {}
-        # Each entry keeps its source alive, so that the id stays its own.
+        # Each entry keeps its source alive, so that the id is not reused.
         self._by_source: dict[int, tuple[Reads, object]] = {}
 
     def may_join_any(self, task: int, join: Join) -> Verdict:
-        """Whether the task may join all others for which this is true."""
+        """Decides whether the task may be fused with any other task that passes this same check."""
         facts = self.of(task)
         return may_join(facts, facts, join, self.has_retries, self._table.keys[task])
 
@@ -44,7 +48,7 @@ class TaskFacts:
         return self._by_reads[key]
 
     def has_unknown_cost(self, task: int) -> bool:
-        """True if the task has a read that may take any time, and that a worker cannot fetch ahead."""
+        """True if the task has a read that may take any time, and that a worker cannot prefetch."""
         if self.of(task).reads is not Reads.ANY_SOURCE:
             return False
         for source in self._table.read_sources(task):
@@ -62,7 +66,11 @@ class TaskFacts:
 
 
 def _is_remote_netcdf(source: object) -> bool:
-    """Starling reads its chunks itself, although the library's own read is not known to be safe to repeat."""
+    """True for a remote netCDF variable.
+
+    Starling reads the chunks of such a variable itself, although the library's own read is not known to be safe to
+    repeat.
+    """
     # A failure is reported by the worker that reads from this source.
     access = file_functions.GET_BLOCK.classify_call((source, ()), {}).access
     return access is not None and access.netcdf_manager is not None
