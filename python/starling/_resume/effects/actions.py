@@ -1,4 +1,8 @@
-"""The file operations of a rollback. Each saves a copy first, and then checks that the file is still unchanged."""
+"""The file operations that carry out a `RollbackPlan`: restoring a file, and cutting appended bytes out of it.
+
+These operations change the user's files. So whatever they remove is backed up first, and they refuse to change the
+contents of a file that has been modified since the rollback was planned.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def restore(job: JournalRun, effects: Sequence[Effect], found: str) -> None:
-    """Restores the path to its state before the effects. `found` is the stamp that it had when that was planned."""
+    """Restores the path to its state before the effects. `found` is its stamp at the time of planning."""
     first = effects[0]
     path = first.path
     check_unchanged(path, found)
@@ -91,6 +95,9 @@ def _extract(file: IO[bytes], ranges: Iterable[Range]) -> IO[bytes]:
 
 
 def _restore_time(effect: Effect) -> None:
-    """The stamps of earlier tasks include the modification time, and must match again. Only the owner may set it."""
+    """Restores the modification time, so that the stamps that earlier tasks have recorded match again.
+
+    Only the file's owner may set the time, so a `PermissionError` is ignored.
+    """
     with contextlib.suppress(PermissionError):
         os.utime(effect.path, ns=(time.time_ns(), stamps.mtime_ns_in(effect.before)))

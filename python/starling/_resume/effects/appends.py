@@ -1,4 +1,9 @@
-"""`AppendedBytes`: finds the bytes that tasks have appended in the file as it is now. It changes nothing."""
+"""`AppendedBytes`: locates the bytes that tasks have appended to a file, without changing the file.
+
+A task can be skipped only if its bytes are still in the file, and repeated only once they are cut out. But the recorded
+offset of an append is usually just a lower bound: a worker records the file's size before it writes, and another task
+or program may append in between. So the file is searched for the recorded bytes, starting at that offset.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from starling._resume.journal.executions import Span
 from starling._resume.observing import stamps
 
 _OVERTAKEN_BYTES_MAX: Final = 64 * 1024
-"""How much another program may append between a task's record and its write, for the task's bytes to be found."""
+"""A task's bytes are still found if another program has appended up to this much between the record and the write."""
 _SEARCHED_BYTES_MAX: Final = 64 * 1024 * 1024
 """How much of a file is searched for lines that have moved."""
 
@@ -22,13 +27,13 @@ class Range(NamedTuple):
 
 
 class AppendedSpan(NamedTuple):
-    """One span of an effect."""
+    """The bytes of one append, with the effect to which they belong."""
 
     effect: Effect
     span: Span
 
     def is_at(self, file: IO[bytes], start: int) -> bool:
-        """Compares the recorded bytes, which for a long span are only its first and last."""
+        """True if the file has this span at `start`. Of a long span, only the first and last bytes are recorded."""
         span = self.span
         tail_start = start + span.length - len(span.tail)
         return _read(file, start, len(span.head)) == span.head and _read(file, tail_start, len(span.tail)) == span.tail
@@ -40,7 +45,7 @@ class AppendedBytes:
         self.stamp = stamps.status(path)
         self.size = max(0, stamps.size_in(self.stamp))
         self.ranges: dict[Effect, dict[int, Range]] = {effect: {} for effect in effects}
-        """Where each span is, by its number."""
+        """For each effect, the position in the file of each span that was found, by the span's number."""
         self.statuses = dict.fromkeys(effects, EffectStatus.GONE)
         self.gaps: list[Range] = []
         """The parts of the file that no task has appended."""
@@ -55,7 +60,7 @@ class AppendedBytes:
             pieces += [AppendedSpan(effect, span) for span in effect.spans.values() if span.length]
         pieces.sort(key=lambda piece: piece.span.offset)
         candidates = [piece for piece in pieces if not piece.effect.is_truncated]
-        # The offset of a measured span is exact. Any other is a lower bound, since it was taken before the write.
+        # A measured span has an exact offset. Other offsets are lower bounds, since they were taken before the write.
         for piece in candidates:
             if piece.span.is_measured and piece.is_at(file, piece.span.offset):
                 self._place(piece, piece.span.offset)
@@ -75,8 +80,11 @@ class AppendedBytes:
         return [piece for piece in pieces if piece.span.number not in self.ranges[piece.effect]]
 
     def _place_in_sequence(self, file: IO[bytes], pieces: Sequence[AppendedSpan]) -> None:
-        """Walks through the file. Tasks that recorded the same offset may have written in any order, so at each
-        position it tries all the pieces whose offset has been reached."""
+        """Locates the pieces by walking through the file.
+
+        Tasks that recorded the same offset may have written in any order. So at each position, all pieces whose offset
+        has been reached are tried.
+        """
         pending = collections.deque(pieces)
         due: list[AppendedSpan] = []
         position = 0
@@ -103,7 +111,7 @@ class AppendedBytes:
         return gaps
 
     def _place_in_gap(self, file: IO[bytes], piece: AppendedSpan) -> None:
-        """Finds a write that another program's append has displaced, or that the kill has cut short."""
+        """Locates a write that another program's append has displaced, or that a killed task has left incomplete."""
         span = piece.span
         for index, gap in enumerate(self.gaps):
             if gap.end <= span.offset or gap.start > span.offset + _OVERTAKEN_BYTES_MAX:
@@ -125,12 +133,16 @@ class AppendedBytes:
             return
 
     def _judge_missing(self, file: IO[bytes], missing: Sequence[AppendedSpan], first_offset: int) -> None:
-        """A piece that was not found is `GONE` if the file is too short for it. It is `ALTERED` if other bytes are in
-        its place, or if one of its lines is elsewhere, as after sorting. Repeating the task might then double it."""
+        """Sets the status of the effects whose pieces were not found.
+
+        The status is `GONE` if the file is too short for the piece. It is `ALTERED` if other bytes are in the piece's
+        place, or if one of its lines is elsewhere in the file, as after sorting. Repeating the task might then
+        duplicate its rows.
+        """
         other_lines: set[bytes] = set()
         budget = _SEARCHED_BYTES_MAX
         for gap in reversed(self.gaps):
-            # A file that has only lost the job's bytes may well have equal ones of an earlier job.
+            # Ignore what precedes the job's first append: an earlier job may well have written equal lines there.
             if gap.end != first_offset and (count := min(gap.end - gap.start, budget)):
                 other_lines.update(_read(file, gap.end - count, count).splitlines())
                 budget -= count
@@ -146,7 +158,7 @@ class AppendedBytes:
         return bool(self.gaps) and self.gaps[-1].end > offset
 
     def ranges_of(self, effects: Iterable[Effect]) -> list[Range]:
-        """Where their bytes are, in the file's order. Adjacent and overlapping ranges are merged."""
+        """Returns the ranges of the effects' bytes, in file order. Adjacent and overlapping ranges are merged."""
         ranges: list[Range] = []
         for effect in effects:
             ranges += self.ranges[effect].values()
@@ -159,7 +171,7 @@ class AppendedBytes:
         return merged
 
     def still_has(self, effect: Effect) -> bool:
-        """True if its bytes are still where they were found. This spares a search each time that the file grows."""
+        """True if the effect's bytes are still where they were found, which avoids a new search as the file grows."""
         if self.statuses.get(effect) is not EffectStatus.PRESENT:
             return False
         try:

@@ -1,4 +1,8 @@
-"""`Copies`: backups of all that a rollback removes from the user's files. Their folder outlives the job."""
+"""`Copies`: backups of everything that a rollback removes from the user's files.
+
+A rollback rests on the journal's evidence, which may be incomplete, so the user must be able to undo it by hand. The
+folder of the backups is reported to the user, and is kept after the job has ended.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,10 @@ _REPORT_INTERVAL_SECONDS: Final = 60.0
 
 
 class Copies:
-    """Each copy has the whole path of its file below the folder. A second one of a path gets a number."""
+    """The backups of one run.
+
+    A backup is stored under the file's full path, below the folder. Further backups of a path get a numbered suffix.
+    """
 
     def __init__(self, journal: Folder) -> None:
         self.folder = journal.child(f"starling-kept-{time.strftime('%Y%m%d-%H%M%S')}-{os.urandom(2).hex()}")
@@ -30,7 +37,7 @@ class Copies:
         self.folder.upload(self._reserve(path), contents)
 
     def take(self, path: str, source: str | None = None) -> None:
-        """Moves a local file here. `source` is where it is, if not at its path."""
+        """Moves a local file into the backups. `source` is the file's current location, if that is not `path`."""
         source = source or path
         if isinstance(self.folder, LocalFolder):
             return move_file(source, self.folder.path(self._reserve(path)))
@@ -58,7 +65,7 @@ class Copies:
 
 
 def move_file(source: str, destination: str) -> None:
-    """Keeps the mode and the modification time, also between file systems."""
+    """Moves a file, and keeps its mode and modification time, even across file systems."""
     os.makedirs(os.path.dirname(destination), exist_ok=True)
     try:
         os.rename(source, destination)

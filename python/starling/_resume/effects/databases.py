@@ -1,4 +1,10 @@
-"""`Databases`: the databases of SQLite that finished tasks have written to. Such writes cannot be rolled back."""
+"""`Databases`: checks the SQLite databases that finished tasks have written to.
+
+Starling cannot roll back a commit, or tell which rows belong to which task. But a script often begins by recreating its
+tables, and skipping the finished tasks would then silently lose their rows. So before a task is skipped, this module
+checks that its database has not lost rows, and that the script has not reset its tables. Otherwise the run stops with a
+`ResumeError`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +25,7 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 _COPIED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""A larger database is not copied, since that and the comparison would delay the run by more than seconds."""
+"""A larger database is not copied, since copying and comparing it would delay the run by more than seconds."""
 _QUOTED_TABLES: Final = (
     "SELECT replace(name, '\"', '\"\"') FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
 )
@@ -43,17 +49,18 @@ class Databases:
         sqlite_tables.traced_paths.update(os.path.realpath(path) for path in recorded)
         self._counts: dict[str, _Count] = {}
         self._unchecked = {path: self._count_rows(path) for path in recorded}
-        """How many rows each database had when the run began, until the first of its tasks is skipped."""
+        """The row count of each database at the start of the run, kept until the first of its tasks is skipped."""
         self._changed = {path for path in recorded if stamps.status(path) not in recorded[path]}
-        """The databases that no recorded task has left in their present state."""
+        """The databases whose current state differs from every state that a task has recorded."""
         self._emptied: set[str] = set()
         self._foreign = {path for path in self._changed if _was_written_between_runs(job, path)}
         self._uncopied = {os.path.realpath(path) for path in recorded}
-        """Each is copied at most once, since a script may open a connection for each of its tasks."""
+        """The databases that may still be copied. Each is copied at most once, since a script may open a connection for
+        each of its tasks."""
         self._copies: dict[str, TableCopies] = {}
 
     def copy_tables(self, path: str) -> None:
-        """Called when the script opens a connection whose statements cannot be watched."""
+        """Copies the tables of a database. Called when the script opens a connection that cannot be observed."""
         # Python may be built without this module.
         import sqlite3
 

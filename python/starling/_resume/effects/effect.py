@@ -1,4 +1,9 @@
-"""`Effect`: what one execution of a task has done to one path."""
+"""`Effect`: what one execution of a task has done to one path.
+
+The journal has separate records for the start of a change, for appended bytes, and for the file's state afterwards. An
+effect combines them, and answers the questions on which skipping and rollback depend: whether repeating the change is
+harmless, and whether the earlier state can be restored.
+"""
 
 from __future__ import annotations
 
@@ -17,24 +22,24 @@ class EffectStatus(enum.Enum):
     SUPERSEDED = enum.auto()
     """A later task of the job has replaced, moved or removed the file."""
     GONE = enum.auto()
-    """Running the task again repeats nothing."""
+    """The file no longer has the effect, so running the task again duplicates nothing."""
     ALTERED = enum.auto()
-    """Somebody else has changed the file, which may still have the effect."""
+    """Another program has changed the file, so it is unknown whether the file still has the effect."""
 
 
 @dataclasses.dataclass(eq=False)
 class Effect:
     execution: Execution
     change: Change
-    """The first change. A move also has an effect on its destination."""
+    """The execution's first change of this kind to the path. A move has a second effect, on its destination."""
     path: str
     spans: dict[int, Span] = dataclasses.field(default_factory=dict)
-    """The appended bytes, by their number."""
+    """The appends that make up this effect, by their numbers."""
     snapshot: Snapshot | None = None
-    """The last one that the task has recorded of this path."""
+    """The last snapshot of this path that the task has recorded."""
     is_rolled_back: bool = False
     own_write: Effect | None = None
-    """For an append: the write by which the same task has begun the file."""
+    """For an append, the earlier write by which the same task started the file, if any."""
     is_truncated: bool = False
     """True if a later run has appended where these bytes were."""
 
@@ -45,7 +50,7 @@ class Effect:
 
     @property
     def after(self) -> str | None:
-        """The last recorded stamp. An append has none."""
+        """The last recorded stamp of the path after the effect, or `None` if there is none, as for an append."""
         if self.is_move:
             return self.execution.outputs.get(self.path, self.change.before) if self.is_arrival else MISSING
         if self.is_append:
@@ -61,7 +66,7 @@ class Effect:
 
     @property
     def is_rewritten_by_task(self) -> bool:
-        """True for an append that cannot be doubled, since its task begins by truncating the file."""
+        """True for an append that cannot be duplicated, since its task begins by truncating the file."""
         return self.own_write is not None and not self.own_write.obstructs_repetition
 
     @property
@@ -84,7 +89,7 @@ class Effect:
 
     @property
     def is_void(self) -> bool:
-        """True if the task has left the path as it has found it."""
+        """True if the task has left the path unchanged."""
         if self.own_write is not None and self.snapshot is not None:
             # The task has written the file once more, so the stamps of that write cover this append.
             return True
@@ -98,7 +103,7 @@ class Effect:
 
     @property
     def is_cumulative(self) -> bool:
-        """True if running the task twice may give another file than running it once."""
+        """True if running the task twice may give a different file than running it once."""
         if self.is_append:
             return True
         # An empty file is a marker or a lock.
@@ -118,14 +123,17 @@ class Effect:
 
     @property
     def can_restore(self) -> bool:
-        """True if the journal knows what the path had before."""
+        """True if the journal has enough information to restore the path's earlier state."""
         if self.is_move:
             return False
         return self.before in (MISSING, FOLDER) or (self.change.data is not None and not self.is_append)
 
     @property
     def obstructs_repetition(self) -> bool:
-        """True if the task would act differently while this is there. Otherwise it just writes the file again."""
+        """True if the task would behave differently while this effect is present.
+
+        Otherwise a repeated task simply overwrites the file, and no rollback is needed.
+        """
         if not self.execution.is_finished or self.is_cumulative or self.consumes_input or self.after == MISSING:
             return True
         if self.before != MISSING:

@@ -1,4 +1,9 @@
-"""`FileHistory`: the effects of all tasks on one path, and which of them the path still has. It changes nothing."""
+"""`FileHistory`: the effects of all tasks on one path, and which of them the file still has.
+
+Between two runs, a crash may lose writes, and the user may edit or delete the file. So the records alone do not tell
+what the file contains. This module compares the file's current stamp with the stamps before and after each effect, and
+searches the file for appended bytes. It never changes the file.
+"""
 
 from __future__ import annotations
 
@@ -24,17 +29,17 @@ class FileHistory:
         self.path = path
         self._runs = runs
         self.stamp_while_aside: str | None = None
-        """The file's stamp, while it is a leftover of one of Dask's writers that has been moved to the journal."""
+        """The file's stamp while the file is set aside in the journal, as a leftover of one of Dask's writers."""
         self.successors: dict[Effect, Effect] = {}
-        """The effect that has superseded each."""
+        """Maps each superseded effect to the effect that has superseded it."""
         self._effects: list[Effect] = []
         self._statuses: dict[Effect, EffectStatus] = {}
         self._judged_stamp: str | None = None
-        """The stamp for which `_statuses` holds."""
+        """The stamp of the file for which `_statuses` was computed."""
         self._appended: AppendedBytes | None = None
         self._last_appending_run = 0
 
-    # Records, in the order of their times.
+    # Adding records, in chronological order.
 
     def add(self, effect: Effect) -> None:
         bisect.insort(self._effects, effect, key=lambda other: (other.execution.run, other.change.time))
@@ -115,9 +120,10 @@ class FileHistory:
         return self._statuses
 
     def _judge(self, stamp: str) -> None:
-        """Finds the status of each effect, from the last run to the first.
+        """Finds the status of each effect, going from the last run to the first.
 
-        If a run's effects lead to the stamp, the stamp that they began with is the one for the runs before to explain.
+        If a run's effects lead to the stamp, then the earlier runs are compared with the stamp from before these
+        effects.
         """
         effects = self.effects
         self._statuses = {}
@@ -145,7 +151,7 @@ class FileHistory:
         self._mark_superseded(effects)
 
     def _count_present(self, effects: Sequence[Effect], stamp: str, has_later_effects: bool) -> int | None:
-        """How many of one run's effects lead to this stamp. `None` if it is somebody else's."""
+        """Returns how many of one run's effects lead to this stamp, or `None` if another program wrote the file."""
         # An append records no stamp to compare with.
         if has_later_effects and effects[-1].is_append and stamp != MISSING:
             return len(effects)
@@ -155,18 +161,18 @@ class FileHistory:
                 return _first_that_began_with(effects, index)
             if any(own is not None and have_same_version(own, stamp) for own in (effect.after, effect.at_close)):
                 return index + 1
-        # Equal contents with another time are weaker evidence, so they count only now.
+        # Equal contents with a different modification time are weaker evidence, so they are tried second.
         for index in reversed(range(len(effects))):
             if stamps.are_equal(effects[index].before, stamp):
                 return _first_that_began_with(effects, index)
             if self._may_be_half_done(effects[index], stamp):
                 # Later tasks may have finished while this one had the file open.
                 return len(effects)
-        # An empty or missing file has none of the effects, whoever left it so.
+        # An empty or missing file has none of the effects, no matter who emptied or removed it.
         return 0 if stamps.size_in(stamp) <= 0 else None
 
     def _may_be_half_done(self, effect: Effect, stamp: str) -> bool:
-        """True if an interrupted task can have left this stamp, going by its time."""
+        """True if an interrupted task may have left the file with this stamp, judging by the modification time."""
         if effect.execution.has_ended or effect.is_append or effect.is_move:
             return False
         if effect.at_close is not None:
@@ -182,11 +188,16 @@ class FileHistory:
         file = FileStamp.parse(stamp)
         if file is not None and file.mtime_ns / 1e9 >= effect.change.time - _TIME_RESOLUTION_SECONDS:
             return run.was_alive_at(file.mtime_ns / 1e9)
-        # This is a link, or has got the time of its source. Its inode tells when that was.
+        # The file is a link, or has kept the modification time of its source. The inode's change time tells when it was
+        # created.
         return os.path.lexists(self.path) and run.was_alive_at(os.lstat(self.path).st_ctime)
 
     def _mark_superseded(self, effects: Sequence[Effect]) -> None:
-        """A write that is not cumulative supersedes all earlier effects. A rewrite keeps the cumulative ones."""
+        """Marks the effects that later effects have replaced.
+
+        A write that is not cumulative supersedes all earlier effects. A rewrite, which builds on the file's contents,
+        supersedes only the effects that are not cumulative.
+        """
         self.successors = {}
         replacement: Effect | None = None
         rewrite: Effect | None = None
@@ -205,7 +216,10 @@ class FileHistory:
 
 
 def _first_that_began_with(effects: Sequence[Effect], index: int) -> int:
-    """The first index of the effects that began with the same version as this one, as concurrent tasks do."""
+    """Returns the first index of the adjacent effects that began with the same file version as `effects[index]`.
+
+    Concurrent tasks record the same version.
+    """
     while index > 0 and stamps.are_equal(effects[index - 1].before, effects[index].before):
         index -= 1
     return index
@@ -217,5 +231,5 @@ def _status_after_other_writer(effect: Effect) -> EffectStatus:
 
 
 def have_same_version(first: str, second: str) -> bool:
-    """Like `stamps.are_equal`, but one may be only a status."""
+    """Like `stamps.are_equal`, but one of the stamps may be only a file status, without a hash."""
     return stamps.are_equal(first, second) or first.startswith(f"{second}:") or second.startswith(f"{first}:")

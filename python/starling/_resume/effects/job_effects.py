@@ -1,6 +1,11 @@
-"""`JobEffects`: the effects of all tasks of a job, and whether they let a task be skipped.
+"""`JobEffects`: the effects of all tasks of a job, and whether they allow a task to be skipped.
 
-A task that is skipped *claims* its execution. Its files are where it has left them, so there is nothing to redo.
+A task can be skipped if its outputs are still in place, and if its inputs are unchanged. Comparing stamps is not enough
+for either, because the job's own later tasks may have overwritten, moved or appended to these files. This module uses
+the history of each file to tell those changes from changes by other programs.
+
+A skipped task *claims* its earlier execution. The run then relies on the effects of that execution, and they are not
+rolled back.
 """
 
 from __future__ import annotations
@@ -28,7 +33,7 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 _ATTEMPTS: Final = 3
-"""A file that running tasks write may change while it is judged."""
+"""How often a status is determined again, since running tasks may change the file in the meantime."""
 
 
 class JobEffects:
@@ -42,9 +47,9 @@ class JobEffects:
         self.claimed: set[Execution] = set()
         """The executions whose tasks this run has skipped."""
         self.planned: set[Execution] = set()
-        """Those that the present submission is going to claim."""
+        """The executions that the current submission is going to claim."""
         self.repeated: set[Execution] = set()
-        """Those whose tasks this run has submitted to run again."""
+        """The executions whose tasks this run has submitted to run again."""
         self._by_execution: dict[Execution, dict[tuple[str, FileOperation], Effect]] = {}
         self._by_folder: dict[str, list[FileHistory]] = collections.defaultdict(list)
         self._moved_folders: dict[str, Effect] = {}
@@ -52,9 +57,9 @@ class JobEffects:
         self._readers: dict[tuple[str, str], list[Execution]] = collections.defaultdict(list)
         """The executions that have read each path with each status."""
         self._accepted: set[str] = set()
-        """The altered paths that do not prevent skipping. The user has had a warning for each."""
+        """The altered paths that do not prevent skipping. The user has been warned about each."""
         self._confirmed_altered: set[str] = set()
-        """The paths for which waiting for this run's records has not explained the change."""
+        """The altered paths whose change is still unexplained after waiting for this run's records."""
         self._replay(contents.file_records, contents.rollbacks)
         for execution in contents.executions.values():
             self._index(execution)
@@ -62,7 +67,7 @@ class JobEffects:
     # Records.
 
     def _replay(self, records: Sequence[FileRecord], rollbacks: Sequence[tuple[int, Rollback]]) -> None:
-        """Applies both in the order in which they happened, since a rollback shifts the spans recorded before it."""
+        """Applies records and rollbacks in chronological order, since a rollback shifts the earlier spans."""
         events: list[tuple[int, float, FileRecord | Rollback]] = []
         events += [(record.run, record.entry.time, record) for record in records]
         events += [(run, rollback.time, rollback) for run, rollback in rollbacks]
@@ -120,7 +125,7 @@ class JobEffects:
         """Reads what the tasks of this run have done so far, so that they are not mistaken for another writer."""
         if not self._job.has_started_tasks:
             return
-        # In an outage, the records come with a later call.
+        # If the journal is unreachable, a later call reads the records.
         with contextlib.suppress(OSError):
             records, ended = self._follower.read()
             self._replay(records, ())
@@ -153,15 +158,18 @@ class JobEffects:
         return [reader for reader in readers if reader is not effect.execution]
 
     def is_requested(self, execution: Execution) -> bool:
-        """True if this run submits its task, to be skipped or to run again."""
+        """True if this run submits the execution's task, to be skipped or to run again."""
         return execution in self.claimed or execution in self.planned or execution in self.repeated
 
     def is_settled(self, execution: Execution) -> bool:
-        """True if this run already relies on its effects."""
+        """True if this run already relies on the execution's effects."""
         return execution in self.claimed or execution.run == self._job.run
 
     def earlier_executions(self, lineages: Iterable[bytes]) -> set[Execution]:
-        """Those of these tasks that this run has neither claimed nor repeated."""
+        """Returns the earlier executions of these tasks that this run has neither claimed nor repeated.
+
+        A *lineage* identifies a task across runs: it is the key that the task would have had in the first run.
+        """
         found: set[Execution] = set()
         if self._by_lineage:
             for lineage in lineages:
@@ -169,7 +177,7 @@ class JobEffects:
         return {execution for execution in found if execution not in self.claimed and execution not in self.repeated}
 
     def attempts_of(self, execution: Execution) -> list[Execution]:
-        """All executions of its tasks in earlier runs."""
+        """Returns the execution, and the other recorded attempts of its tasks in earlier runs."""
         attempts = [execution]
         for lineage in self._lineages_of(execution):
             attempts += self._by_lineage.get(lineage, ())
@@ -209,13 +217,13 @@ class JobEffects:
         return [effect for effect in history.effects if effect.execution.run < self._job.run]
 
     def _may_be_region(self, effect: Effect) -> bool:
-        """True for one of several updates of a binary file, as of an array that the script has allocated."""
+        """True if the effect may update one region of a binary file, such as an array that the script allocated."""
         is_text = effect.at_close is not None
         is_large = stamps.size_in(effect.before) > stamps.SMALL_BYTES_MAX
         return effect.is_in_place and not is_text and (is_large or self.files[effect.path].is_shared)
 
     def _judge_with_this_run(self, effect: Effect, status: EffectStatus) -> EffectStatus:
-        """Judges again with the records of this run, whose tasks may be the ones that have changed the file."""
+        """Determines the status again with the records of this run, whose tasks may have changed the file."""
         history = self.files[effect.path]
         # A task records a change before it makes it, so the records explain any stamp that was taken before them.
         for attempt in range(_ATTEMPTS if self._job.has_started_tasks else 0):
@@ -231,7 +239,7 @@ class JobEffects:
         return status
 
     def find_lost_output(self, execution: Execution) -> str | None:
-        """A path because of which the task cannot be skipped."""
+        """Returns the path of an output whose loss or change prevents skipping the task, or `None`."""
         for effect in self.of(execution):
             status = self.status_of(effect)
             if status is EffectStatus.SUPERSEDED:
@@ -245,7 +253,7 @@ class JobEffects:
         return None
 
     def accepts_altered(self, path: str) -> bool:
-        """True if the effects of finished tasks count as present in a file that no task has left so."""
+        """True if the effects of finished tasks count as present, although something else has changed the file."""
         if path not in self._accepted and (self._job.options.resume_anyway or self._job.script.has_edited(path)):
             self._accepted.add(path)
             warn(
@@ -255,7 +263,7 @@ class JobEffects:
         return path in self._accepted
 
     def _is_version_needed(self, effect: Effect) -> bool:
-        """For a scratch file or a checkpoint: whether this run may read the version that a later task has replaced."""
+        """True if this run may need the version of a file that a later task has replaced, as with a scratch file."""
         job = self._job
         history = self.files[effect.path]
         successor = history.successors[effect].execution
@@ -272,7 +280,7 @@ class JobEffects:
             return not (successor.is_finished or is_same_function)
         if history.successors[effect].is_cumulative:
             return False
-        # The only writer of a run has been replaced by another version of itself.
+        # If the effect was its run's only write to the file, a later version of the same task has replaced it.
         return sum(other.execution.run == effect.execution.run for other in history.effects) == 1
 
     def _has_result(self, execution: Execution) -> bool:
@@ -302,7 +310,7 @@ class JobEffects:
             return path in self._by_folder and self._listing_before_later_tasks(path) == stamp
         if path not in self.files:
             return False
-        # Such a file grows while tasks run that only name it.
+        # A file that tasks append to keeps growing, which does not invalidate tasks that only mention its path.
         if kind == stamps.NAMED and self.files[path].has_appends:
             return True
         earlier_stamps = self._earlier_stamps(self.files[path])
@@ -355,7 +363,7 @@ def describe_rollback(path: str, effects: Iterable[Effect], cuts: Sequence[Seque
 
 
 def databases_of(execution: Execution) -> list[str]:
-    """The databases of SQLite that it has changed."""
+    """Returns the paths of the SQLite databases that the execution has changed."""
     return [stamps.split(key)[1] for key in execution.inputs if key.startswith(stamps.DATABASE)]
 
 

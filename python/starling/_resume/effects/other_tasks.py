@@ -1,7 +1,11 @@
-"""`OtherTasks`: the finished tasks of earlier runs that a run does not submit again.
+"""`OtherTasks`: the finished tasks of earlier runs that the current run does not submit again.
 
-After an edit, nothing tells a corrected task from one for another year. So their effects are never rolled back. If they
-have added to a file, and this run recognizes no task of their function, new tasks must not add to it again.
+After the script is edited, a new task may be a corrected version of an old task, or it may do additional work, such as
+processing another year. Starling cannot tell which, so it never rolls back the effects of the old tasks.
+
+But if the old tasks have appended to or updated a file, new tasks could duplicate their rows. So if this run recognizes
+no task of the old function, the file gets a *guard*: a hash of its path and stamp that is sent with each task. A worker
+raises `ResumeError` before a task adds to a guarded file.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ class OtherTasks:
         self._job = job
         self._effects = job.effects
         self._groups: dict[tuple[str, str | None], _Group] = {}
-        """Those of which this run has submitted no task yet."""
+        """The groups from which this run has not submitted any task yet."""
         self._guards: dict[Execution, dict[str, bytes]] | None = None
         self._encoded_guards: bytes | None = None
         for execution in job.contents.executions.values():
@@ -70,7 +74,8 @@ class OtherTasks:
                 continue
             guarded = self._find_guarded(group)
             may_skip = self._job.script.may_skip_finished_tasks()
-            # If the script skips the old tasks, the new ones need not touch the files that only one of those has.
+            # If the script itself skips finished work, the new tasks need not touch a file that only one old task
+            # wrote.
             if paths := [path for path, executions in guarded.items() if len(executions) > 1 or not may_skip]:
                 if group.function:
                     raise effects_of_other_tasks(paths)
@@ -82,7 +87,7 @@ class OtherTasks:
             group.is_checked = True
 
     def _cumulative_effects(self, executions: Collection[Execution]) -> list[Effect]:
-        """Their appends and updates that the files may still have."""
+        """Returns the executions' appends and updates that the files may still contain."""
         found = []
         for execution in executions:
             for effect in self._effects.of(execution):
@@ -93,13 +98,13 @@ class OtherTasks:
         return found
 
     def _find_guarded(self, group: _Group) -> dict[str, list[Execution]]:
-        """The paths that new tasks must not add to, each with the group's executions that have."""
+        """Returns the paths that new tasks must not add to, each with the group's executions that have added to it."""
         job = self._job
         run = self._effects.runs[group.run]
         has_other_version = run.version != job.program.version
         has_other_code = job.script.has_other_settings or (has_other_version and run.text != job.program.text)
         if run.relocation.has_moved and not job.script.may_skip_finished_tasks():
-            # Tasks that have absolute paths are other tasks now.
+            # After the project has moved, tasks that contain absolute paths have different fingerprints.
             has_other_code = True
         guarded: dict[str, list[Execution]] = collections.defaultdict(list)
         if job.has_accepted_version or not (has_other_version or has_other_code):
@@ -116,7 +121,10 @@ class OtherTasks:
         return guarded
 
     def guards(self) -> bytes:
-        """For a save request. A guard is void once its file has another stamp, as when the script recreates it."""
+        """Returns the encoded guards for a task's save request.
+
+        A guard no longer applies once its file has a different stamp, as when the script recreates the file.
+        """
         if self._guards is None:
             self._guards = self._find_guards()
         if self._encoded_guards is None:
@@ -129,7 +137,7 @@ class OtherTasks:
 
     @functools.cached_property
     def _guards_of_original(self) -> list[bytes]:
-        """The tasks of a copied project may name the original's files by their absolute paths."""
+        """The guards for the files of the original project, which a copy's tasks may still name by absolute paths."""
         paths = set()
         for execution in self._job.contents.executions.values():
             relocation = self._effects.runs[execution.run].relocation
@@ -153,7 +161,7 @@ class OtherTasks:
         return guards
 
     def _find_overwritten_inputs(self) -> dict[str, Execution]:
-        """The files without a copy that one task has updated, which this run has not submitted yet."""
+        """Returns the files that a single task has updated without a backup, unless this run submits that task."""
         overwritten = {}
         for path, history in self._effects.files.items():
             if history.is_shared:
@@ -169,7 +177,7 @@ class OtherTasks:
     # The end of the job.
 
     def find_outputs(self) -> set[str]:
-        """The files that still have something from a task that this run has never submitted."""
+        """Returns the files that still contain output of a task that this run has never submitted."""
         paths = set()
         for execution in self._job.contents.executions.values():
             if any(self._effects.is_settled(attempt) for attempt in self._effects.attempts_of(execution)):

@@ -1,7 +1,11 @@
-"""`EffectPolicy`: decides when a run rolls back effects, and when it stops.
+"""`EffectPolicy`: decides when a run rolls back effects, and when it stops with a `ResumeError`.
 
-Those of unfinished tasks are rolled back before the script can see them, and those of a finished task when it is
-submitted to run again. A run that stops before its first task should have changed nothing.
+The effects of unfinished tasks are rolled back before the script can see them, so that it does not mistake a
+half-written file for a finished one. The effects of a finished task are rolled back only when that task is submitted to
+run again.
+
+A run that stops before its first task should have changed nothing. So if the run may have to stop, even the rollback of
+unfinished tasks waits until the script accesses their files or submits a task.
 """
 
 from __future__ import annotations
@@ -37,26 +41,26 @@ class EffectPolicy:
         self.databases = Databases(job)
         self.other_tasks = OtherTasks(job)
         self._unfinished = self._effects.find_unfinished()
-        """Those that have yet to be rolled back."""
+        """The unfinished executions that have yet to be rolled back."""
         self._has_checked_files = False
         """True once the first submission has passed its checks."""
         self._has_announced_wait = False
         self._rolled_back: list[Effect] = []
         self._repeated_paths: set[str] = set()
-        """The paths for which the user has been warned that an effect may be there twice."""
+        """The paths for which the user has been warned that an effect may be duplicated."""
 
     # Before the first task.
 
     def begin(self) -> None:
         """Rolls back the unfinished tasks, unless the run may have to stop.
 
-        Whether it must is known only at its first task, since the script may recreate the files before that.
+        Whether the run must stop is known only at its first task, since the script may recreate the files before then.
         """
         if not self._plan_start().obstacles and not self.other_tasks.may_stop():
             self._roll_back_unfinished()
 
     def prepare_script_access(self, path: str, is_listing: bool) -> None:
-        """The script must not mistake a half-written file for a finished one."""
+        """Rolls back the unfinished tasks before the script accesses or lists one of their half-written files."""
         if self._has_checked_files:
             return
         for execution in self._unfinished:
@@ -75,7 +79,7 @@ class EffectPolicy:
             announce(f"an unfinished task was writing {enumerate_files(replaced)}, which has changed since, and stays")
 
     def _find_replaced_outputs(self) -> set[str]:
-        """The files that unfinished tasks were writing, and that somebody else has replaced since."""
+        """Returns the files that unfinished tasks were writing, and that another program has replaced since."""
         replaced = set()
         for execution in self._unfinished:
             for effect in self._effects.of(execution):
@@ -87,7 +91,7 @@ class EffectPolicy:
         return replaced
 
     def _plan_start(self) -> RollbackPlan:
-        """The rollback of the unfinished tasks. Its obstacles also have all that would stop a later submission."""
+        """Plans the rollback of the unfinished tasks, and adds the obstacles that would stop a later submission."""
         job = self._job
         plan = RollbackPlan(job).add(self._unfinished)
         for path, history in list(self._effects.files.items()):
@@ -96,7 +100,8 @@ class EffectPolicy:
                 plan.obstacles[path] = OTHER_WRITER
         if not job.script.may_skip_finished_tasks():
             obstacles = RollbackPlan(job).add(self._find_outdated()).obstacles
-            # The script may yet create the inputs again, so this must not stop a job that nobody has disturbed.
+            # Only another writer counts here. The script may still recreate a lost input, so that must not stop the
+            # job.
             for path, reason in obstacles.items():
                 if reason == OTHER_WRITER:
                     plan.obstacles[path] = reason
@@ -108,7 +113,7 @@ class EffectPolicy:
         return plan
 
     def _find_outdated(self) -> list[Execution]:
-        """The finished tasks that have appended or updated, and of which a file has changed."""
+        """Returns the finished executions with a cumulative effect whose input has changed or whose output is gone."""
         effects = self._effects
         outdated = []
         for execution in self._job.contents.executions.values():
@@ -121,7 +126,11 @@ class EffectPolicy:
         return outdated
 
     def _expects_tasks_of(self, path: str) -> bool:
-        """False after an edit, or with other arguments. If it submits such a task anyway, it stops there."""
+        """True if this run is likely to submit the tasks that wrote to the path again.
+
+        That is not expected after an edit of the script, or with other arguments. If the run submits one of these tasks
+        anyway, it stops at that point.
+        """
         program = self._job.program
         effects = self._effects.files[path].effects if path in self._effects.files else []
         runs = (self._effects.runs[effect.execution.run] for effect in effects)
@@ -167,7 +176,7 @@ class EffectPolicy:
         return True
 
     def _await_other_writers(self, session: Session, executions: Collection[Execution]) -> None:
-        """No task may write to a file while it is cut or restored."""
+        """Waits for the running tasks if they may write to a shared file that is about to be cut or restored."""
         shared: set[str] = set()
         if self._job.has_started_tasks:
             for execution in executions:

@@ -1,6 +1,8 @@
-"""Recovers the finished outputs that a killed run had moved away, unless something newer is in their place.
+"""Repairs the files that a killed run has left in the middle of a rollback.
 
-Starling 0.2 began each run by moving all outputs of tasks away, and by cutting out their rows.
+An interrupted replacement of a file's end is completed by `rewrites.py`. The rest of this module is for journals of
+Starling 0.2, which began each run by moving all outputs of tasks away, and by cutting out their rows. If such a run was
+killed, finished outputs are missing. They are put back, unless something newer has taken their place.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ def recover_files(folder: Folder, contents: Contents, copies: Copies) -> None:
     restored = _recover_undone(folder, contents, copies)
     if isinstance(folder, LocalFolder):
         undone = folder.child(_UNDONE_FOLDER)
-        # The records of these are lost.
+        # No record tells where the remaining files belong, so they go to the backups.
         for name in undone.sizes():
             copies.take(os.path.join(undone.location, name))
         undone.remove_if_empty()
@@ -64,7 +66,7 @@ def _recover_undone(folder: Folder, contents: Contents, copies: Copies) -> list[
             if found == stamps.MISSING:
                 move_file(source, path)
             elif found == min(changes, key=lambda change: change.time).before:
-                # That run has restored what the job had overwritten.
+                # The killed run has restored the contents that the job had overwritten.
                 _replace_contents(path, source, copies)
             else:
                 copies.take(path, source)
@@ -74,7 +76,7 @@ def _recover_undone(folder: Folder, contents: Contents, copies: Copies) -> list[
 
 
 def _replace_contents(path: str, source: str, copies: Copies) -> None:
-    """A regular file keeps its inode and its mode."""
+    """Replaces the file by `source`, after a backup. A regular file keeps its inode and its mode."""
     if os.path.islink(path) or os.path.islink(source) or not os.path.isfile(path):
         copies.take(path)
         move_file(source, path)

@@ -1,6 +1,8 @@
-"""Replaces the end of a file in place, so that the next run can complete that after a kill.
+"""Replaces the end of a file in place, in a way that the next run can complete if this run is killed.
 
-The *intent* is a file of the journal: a line of JSON, and then the new end. It exists only during the change.
+Writing a new file and renaming it would be atomic, but would change the file's inode and owner. So the file is
+truncated and appended to, and the change is first written ahead to the journal. That *intent* file has a line of JSON,
+followed by the new end of the file. It exists only during the change.
 """
 
 from __future__ import annotations
@@ -53,7 +55,8 @@ def replace_end(job: JournalRun, rollback: Rollback, found: str, start: int, end
 def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> None:
     """Completes a `replace_end` during which the last run was killed.
 
-    If somebody else has written to the file since, it stays as it is, and its missing end goes to the copies.
+    If another program has written to the file since, the file is left unchanged, and its missing end is saved among the
+    backups.
     """
     run = contents.last_run
     name = _INTENT.format(run)
@@ -82,7 +85,7 @@ def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> 
 
 
 def _complete(path: str, start: int, end: bytes) -> bool:
-    """Appends the rest of `end`. False, and no change, unless the file has a prefix of it from `start` on."""
+    """Appends the rest of `end`, if the file has a prefix of `end` from `start` on. Returns whether that is so."""
     written = stamps.read_bytes(path, start, len(end) + 1)
     if written is None or os.path.getsize(path) < start or not end.startswith(written):
         return False

@@ -1,4 +1,30 @@
-"""`RollbackPlan`: what must happen to files so that tasks can run again. Nothing changes before `execute`."""
+"""`RollbackPlan`: works out how files must change so that tasks can run again without duplicating their effects.
+
+Suppose that the tasks A, B and C have appended rows to one file, and that B has to run again. Its old rows must be
+removed first::
+
+    before the rollback     after the rollback      after B has run again
+
+    rows of A               rows of A               rows of A
+    rows of B               rows of C               rows of C
+    rows of C                                       rows of B
+
+The rollback depends on the kind of effect:
+
+- Appended bytes are cut out. If they may include the file's header, all appends are cut out, and their tasks run again.
+- A file that was updated in place is restored from the contents that the journal has saved. That also removes all later
+  effects on the file, so their tasks run again too.
+- A file that the task simply overwrites can stay. It is removed or restored only if the task would behave differently
+  while the file is there.
+- A move is reversed.
+- A commit to a database cannot be rolled back.
+
+An effect that cannot be rolled back becomes an *obstacle*, for which `check` stops the run. In some cases, where the
+job is unedited and is the file's only writer, it becomes a *doubt* instead, which only causes a warning.
+
+Planning is separate from execution, so that a run can stop before it has changed any file. No file changes before
+`execute`.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +62,7 @@ _LOST_INPUT: Final = "it is an overwritten input"
 class _Step(NamedTuple):
     path: str
     effects: Sequence[Effect]
-    """Those that are gone afterwards."""
+    """The effects that this step removes."""
     action: Callable[[], None] | None = None
     """`None` if the file stays as it is, and the journal only forgets the effects."""
 
@@ -46,13 +72,13 @@ class RollbackPlan:
         self._job = job
         self._effects = job.effects
         self.obstacles: dict[str, str] = {}
-        """Why the effects on each path cannot be rolled back."""
+        """For each path whose effects cannot be rolled back, the reason."""
         self._doubtful: set[str] = set()
-        """The paths on which an effect may be repeated. They cause a warning, but no stop."""
+        """The paths on which an effect may be duplicated. They cause a warning, but do not stop the run."""
         self._steps: list[_Step] = []
         self._moves: list[Effect] = []
         self._after_moves: list[Effect] = []
-        """The effects on paths that tasks have moved away. They can be planned only when those are back."""
+        """The effects on paths that tasks have moved away. Their rollback is planned after the moves are reversed."""
         self._new_folders: set[tuple[Execution, str]] = set()
 
     def add(self, executions: Collection[Execution]) -> RollbackPlan:
@@ -71,14 +97,15 @@ class RollbackPlan:
         return self._add_effects(chosen)
 
     def _add_databases(self, execution: Execution) -> None:
-        """A commit cannot be rolled back, so it leads to a warning or a stop."""
+        """Adds a doubt or an obstacle for each database that the execution has changed, since commits are final."""
         databases = self._job.policy.databases
         if execution.function != LIBRARY_FUNCTION:
             for path in databases_of(execution):
                 if databases.had_rows(path):
                     self._add_doubt(path, execution)
         if not execution.has_ended:
-            # It may have committed. Other tasks may have as well, so this is no reason to stop.
+            # The interrupted task may have committed. But the change may also be another task's, so it only causes a
+            # warning.
             for path, found in execution.opened_databases.items():
                 if databases.has_changed(path, found):
                     self._doubtful.add(path)
@@ -108,19 +135,19 @@ class RollbackPlan:
                 self._moves.append(arrival)
                 sources.append(source)
             elif any(effect.is_cumulative for effect in effects):
-                # The task would fail for want of its input, after its other effects have been rolled back.
+                # The task would fail without its input, and only after its other effects have been rolled back.
                 self.obstacles[arrival.path] = OTHER_WRITER
         return sources
 
     def _is_as_moved(self, arrival: Effect, effects: Sequence[Effect]) -> bool:
-        """True if nobody but the task itself has changed the destination since the move."""
+        """True if only the task itself has changed the destination since the move."""
         change = arrival.change
         if change.before != FOLDER or not os.path.isdir(arrival.path):
             return stamps.are_equal(stamps.of_output(arrival.path), change.before)
         if change.data is None:
-            # Starling 0.2 has not stamped the tree.
+            # Starling 0.2 did not record a stamp of the moved folder's contents.
             return not self._is_after_run(arrival, _latest_change_below(arrival.path))
-        # The task may have gone on to write there.
+        # The task may have written into the folder after the move, so compare with the state before these writes.
         before = {}
         for effect in reversed(effects):
             if effect is not arrival and self._effects.status_of(effect) is EffectStatus.PRESENT:
@@ -150,7 +177,9 @@ class RollbackPlan:
             self._add_cut(history.locate_appends(), chosen)
         gone = [effect for effect in chosen if statuses[effect] is EffectStatus.GONE]
         if any(effect.is_in_place for effect in gone):
-            # Only the first of a series of lost updates explains the file, so the others are forgotten with it.
+            # The file is back in the state before the first lost update. If only that update were forgotten, no record
+            # would match the file, and it would look as if another program had changed it. So all lost updates are
+            # forgotten together.
             for effect, status in list(known.items()):
                 is_earlier_update = effect.is_in_place and effect.execution.run < self._job.run
                 if is_earlier_update and status is EffectStatus.GONE and effect not in chosen:
@@ -160,7 +189,7 @@ class RollbackPlan:
     # Appends.
 
     def _add_cut(self, appended: AppendedBytes, chosen: set[Effect]) -> None:
-        """Plans to cut the chosen appends out of the file, if it is certain which bytes are theirs."""
+        """Plans to cut the chosen appends out of the file, if it is certain which bytes belong to them."""
         path = appended.path
         effects = [effect for effect in appended.ranges if effect in chosen]
         others = [effect for effect in appended.ranges if effect not in chosen and appended.ranges[effect]]
@@ -243,7 +272,10 @@ class RollbackPlan:
         self._forget_dependents(effect, later)
 
     def _forget_dependents(self, effect: Effect, later: Sequence[Effect]) -> None:
-        """The task writes the file anew, so the tasks that have built on it must run again too."""
+        """Plans to forget a write that will be repeated, and the later effects that have built on it.
+
+        The repeated write replaces the file, so the tasks of those later effects must run again too.
+        """
         if any(other.is_cumulative or other.after == MISSING for other in later):
             unsettled = [other for other in later if not self._effects.is_settled(other.execution)]
             self._steps.append(_Step(effect.path, [effect, *unsettled]))
@@ -251,7 +283,7 @@ class RollbackPlan:
     def _needs_rollback(self, effect: Effect, stamp: str) -> bool:
         """False if the file can stay until the task overwrites it."""
         execution = effect.execution
-        # A cache that other tasks have used is complete, and they would all lose their results.
+        # If other tasks have read the file as a cache, it is complete, and removing it would invalidate their results.
         readers = [reader for reader in self._effects.readers_of(effect, stamp) if reader.is_finished]
         if any(reader.function == execution.function or not execution.is_finished for reader in readers):
             return False
@@ -263,7 +295,7 @@ class RollbackPlan:
         return effect.obstructs_repetition
 
     def _add_update(self, history: FileHistory, present: Sequence[Effect], index: int) -> None:
-        """Plans to restore the file to a saved state from before `present[index]`, which has built on its contents."""
+        """Plans to restore the file to a saved state from before `present[index]`, which has built on the contents."""
         effect = present[index]
         path = history.path
         stamp = history.stamp()
@@ -285,7 +317,7 @@ class RollbackPlan:
             self._add_restore(history, affected)
 
     def _find_obstacle(self, history: FileHistory, effects: Sequence[Effect]) -> str | None:
-        """Why the file cannot go back to its state before these effects, which are its last."""
+        """Returns why the file cannot be restored to its state before its last effects, or `None` if it can."""
         if any(self._effects.is_settled(effect.execution) for effect in effects):
             return _RELIED_ON
         if _show_other_writer(effects):
@@ -299,7 +331,7 @@ class RollbackPlan:
     def _add_restore(self, history: FileHistory, effects: Sequence[Effect]) -> None:
         if history.stamp() == FOLDER and not self._effects.runs[effects[0].execution.run].relocation.has_moved:
             status = os.stat(history.path)
-            # The user has changed its mode or owner, which the task would not restore.
+            # The user has changed the folder's mode or owner, which the task would not restore, so the folder stays.
             if status.st_ctime > status.st_mtime and self._is_after_run(effects[0], status.st_ctime):
                 return
         restore = functools.partial(actions.restore, self._job, effects, history.stamp())
@@ -307,7 +339,7 @@ class RollbackPlan:
         self._add_step(_Step(history.path, effects, None if is_set_aside else restore))
 
     def _add_step(self, step: _Step) -> None:
-        """A copy of a project must not change the files of the original."""
+        """Adds a step, unless it may change a file of the original project from which this project was copied."""
         if step.action is None or not self._may_be_of_original(step.effects[0]):
             self._steps.append(step)
         elif any(effect.is_cumulative for effect in step.effects):
@@ -321,7 +353,10 @@ class RollbackPlan:
         return relocation.may_be_of_original(effect.path) or relocation.may_be_of_original(effect.change.path)
 
     def _add_doubt(self, path: str, execution: Execution) -> None:
-        """For an effect that cannot be rolled back. It only warns if the job is unedited and the only writer."""
+        """Records an effect that cannot be rolled back.
+
+        It only causes a warning if the job is unedited and is the only writer. Otherwise it is an obstacle.
+        """
         if self._job.policy.databases.has_other_writer(path):
             self.obstacles[path] = OTHER_WRITER
         elif execution.is_reusable and self._job.has_changes():
@@ -339,11 +374,11 @@ class RollbackPlan:
             raise overwritten_inputs(paths) if reason == _LOST_INPUT else repeated_effects(paths, reason)
 
     def execute(self) -> list[Effect]:
-        """Returns the effects that are gone. Those with an obstacle stay."""
+        """Changes the files, and returns the effects that were removed. Effects with an obstacle stay."""
         gone: list[Effect] = []
         try:
             for arrival in sorted(self._moves, key=lambda move: -move.change.time):
-                # The task has written these after the move.
+                # First undo what the task has written into the folder after moving it.
                 gone += self._run_steps(below=f"{arrival.path}/")
                 gone += self._move_back(arrival)
             self._add_effects(self._after_moves)
@@ -380,7 +415,8 @@ class RollbackPlan:
 def _show_other_writer(effects: Sequence[Effect]) -> bool:
     """True if the stamps of these consecutive effects on a file show that something else has written in between."""
     own = {stamps.project(stamps.STATUS, effect.at_close or effect.after or effect.before) for effect in effects}
-    # A file that has changed between its closing and the task's end must have been closed so by another of the tasks.
+    # If the file changed between a task's closing it and that task's end, another of the tasks must have left it in
+    # that state.
     if not effects[-1].is_append:
         for effect in effects:
             if effect.is_cumulative and effect.after and stamps.project(stamps.STATUS, effect.after) not in own:
@@ -412,7 +448,10 @@ def _latest_change_below(folder: str) -> float:
 
 
 def _may_have_header(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
-    """The task that finds the file empty often writes a header, and would not do so again below the others' rows."""
+    """True if the effects may include the file's header.
+
+    The task that finds the file empty often writes a header, and would not write it again below other tasks' rows.
+    """
     first = _find_first_in_file(appended, effects)
     if first is None:
         return False
@@ -432,18 +471,21 @@ def _find_first_in_file(appended: AppendedBytes, effects: Sequence[Effect]) -> E
 
 
 def _count_lines(effect: Effect) -> int:
-    """0 for binary data."""
+    """Counts the lines in the recorded bytes of the effect. Binary data has none."""
     return sum(span.head.count(b"\n") for span in effect.spans.values() if b"\0" not in span.head)
 
 
 def _may_have_unrecorded_bytes(appended: AppendedBytes, effect: Effect) -> bool:
-    """True if the task has died while native code had the file, and unknown bytes follow."""
+    """True if the task died while native code had the file open, and unknown bytes follow the task's bytes."""
     growing = (span for span in effect.spans.values() if span.may_grow and not effect.is_truncated)
     return any(appended.has_gap_after(span.offset + span.length) for span in growing)
 
 
 def _are_entangled(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
-    """True if measured bytes may include those of another task, or of a program that also appends to the file."""
+    """True if the bytes to cut may include bytes of another task, or of another program that appends to the file.
+
+    That can happen when an append by native code was only measured, from the file's size or position.
+    """
     cuts = appended.ranges_of(effects)
     kept = appended.ranges_of(others)
     both = appended.ranges_of([*effects, *others])

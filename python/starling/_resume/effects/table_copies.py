@@ -1,6 +1,7 @@
-"""`TableCopies`: finds the tables of SQLite that have lost rows, by comparing them with an earlier copy.
+"""`TableCopies`: finds the SQLite tables that have lost rows, by comparing them with an earlier copy.
 
-This is for connections that threads may share, whose statements `observing/sqlite_tables.py` cannot watch.
+If the script resets a table, the tasks that filled it must not be skipped. Usually `observing/sqlite_tables.py` sees
+the script's statements. This module is the fallback for connections that threads may share, which cannot be observed.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from starling._resume.observing.observer import Unobserved
 
 
 class TableCopies:
-    """The committed rows of all tables of one database. SQLite keeps them in a temporary file until `close`.
+    """A copy of the committed rows of all tables of one database, kept in a temporary file until `close`.
 
-    Creating it and comparing raise `sqlite3.Error` if the database cannot be read, as when it is locked.
+    The constructor and `find_reset_tables` raise `sqlite3.Error` if the database cannot be read, as when it is locked.
     """
 
     def __init__(self, path: str) -> None:
@@ -41,7 +42,7 @@ class TableCopies:
 
     @contextlib.contextmanager
     def _attach(self) -> Iterator[None]:
-        """Only for a moment, since the script may remove the file, or need to be its only user."""
+        """Attaches the user's database only briefly, since the script may remove the file or need exclusive access."""
         self._connection.execute("ATTACH ? AS live", [self._url])
         try:
             yield
@@ -49,7 +50,11 @@ class TableCopies:
             self._connection.execute("DETACH live")
 
     def _list_tables(self, schema: str) -> list[str]:
-        """A virtual table has no root page. It may need an extension, and its rows are in ordinary tables."""
+        """Lists the ordinary tables.
+
+        Virtual tables, which have no root page, are left out. They may need an extension, and store their rows in
+        ordinary tables.
+        """
         query = f"SELECT name FROM {schema}.sqlite_master WHERE type = 'table' AND rootpage > 0"
         return [name for (name,) in self._connection.execute(query) if not name.startswith("sqlite_")]
 
