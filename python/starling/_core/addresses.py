@@ -1,6 +1,7 @@
-"""The addresses of schedulers, `tcp://HOST:PORT`, and of workers, `tcp://HOST:PORT/ID`.
+"""Parses and matches the addresses of schedulers, `tcp://HOST:PORT`, and of workers, `tcp://HOST:PORT/ID`.
 
-`crates/pyhost/src/address.rs` generates them. Most functions here mirror `distributed.comm`.
+`crates/pyhost/src/address.rs` generates the addresses in Dask's form, since programs for Dask parse them, and select
+workers by them. Most functions here mirror `distributed.comm`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import Any, Final
 DEFAULT_PORT: Final = 8786
 
 worker_name_lookups: Final[dict[str, Callable[[str], str | None]]] = {}
-"""For each takeover of this process, a function from the address of Dask's worker to the name of its node."""
+"""For each Dask cluster that this process runs Starling in, a function from the address of a Dask worker to the name of
+its Starling node."""
 
 _NUMBER_DIGITS_MAX: Final = 7
 """A longer number may be the prefix of a node's id."""
@@ -131,7 +133,7 @@ def is_among(address: str, endpoints: Collection[str]) -> bool:
 
 
 def to_worker_name(name: str) -> str:
-    """Translates the address of Dask's worker in a takeover, and returns anything else unchanged."""
+    """Maps a Dask worker's address to its node's name, when running inside a Dask cluster. Other names are kept."""
     for look_up in list(worker_name_lookups.values()):
         for address in (name, f"tcp://{name}", f"tls://{name}"):
             if node_name := look_up(address):

@@ -1,4 +1,8 @@
-"""A non-data `property`, so that a user's subclass can assign an instance attribute of the same name."""
+"""A `property` that an instance attribute can override.
+
+Users' subclasses may assign attributes such as `self.loop`, which a read-only `property` would refuse. This descriptor
+has no `__set__`, so the assigned value takes precedence.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Warnings from threads that have no caller."""
+"""Issues warnings from background threads.
+
+If warnings are configured as errors, `warnings.warn` raises, which would end the thread. So the warning is printed
+instead.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The note that names the arguments of a failed call of `submit`, `map` or `delayed`.
+"""Adds a note to an exception that shows the arguments of the failed call of `submit`, `map` or `delayed`.
 
-It has numbers, dates, paths, and URLs without credentials. Any other string may be a secret, and so may the argument
-of a parameter that is named like one. The note stays in the client's process.
+A traceback does not tell which of many calls has failed, but an argument such as a file name does. The note must not
+leak secrets, so it shows only numbers, dates, paths, and URLs without credentials. It omits any other string, and the
+argument of any parameter whose name suggests a secret. The note never leaves the client's process.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _EXTENSION: Final = re.compile(
 
 
 class CallNote(str):
-    """Its pickle has no arguments, so they stay here even if the program sends the exception to a task."""
+    """A note that loses its arguments when pickled, so that they stay private if the exception is sent to a task."""
 
     __slots__ = ()
 
@@ -60,7 +61,7 @@ class CallNote(str):
 
 
 def find_call(task: Task, key: Any) -> KeptCall | None:
-    """The call with this key, whose failure the task has."""
+    """Returns the call with this key, which has caused the task's failure, if the client still has it."""
     for graph in reversed(task.origins):
         if (call := graph.find_call(key)) is not None:
             return call
@@ -71,7 +72,7 @@ def find_call(task: Task, key: Any) -> KeptCall | None:
 
 
 def add_note(error: BaseException, call: KeptCall, worker: str = "") -> None:
-    """Adds none if no argument may be named. It names the worker unless the note on the origin does."""
+    """Adds the note, unless no argument may be shown. The note names the worker unless an `OriginNote` does."""
     callee, positional = call
     named = [(name, _describe(name, value)) for name, value in zip(_names_of(callee), positional, strict=False)]
     named += [(name, _describe(name, value)) for name, value in callee.keywords.items()]
@@ -95,7 +96,10 @@ def _merge_omitted(parts: list[str]) -> list[str]:
 
 
 def _names_of(callee: Callee) -> Iterator[str]:
-    """The parameter of each positional argument. After the named ones it is `*name`, or empty if that is unknown."""
+    """Yields the parameter name of each positional argument.
+
+    After the named parameters, it yields `*name`, or an empty string if that name is unknown.
+    """
     names: list[str] = []
     rest = ""
     if isinstance(code := callee.parameters, types.CodeType):
@@ -111,12 +115,12 @@ def _names_of(callee: Callee) -> Iterator[str]:
 
 
 def _describe(parameter: str, value: object) -> str | None:
-    """`None` if the argument must not be named."""
+    """Returns the text of an argument, or `None` if the argument must not be shown."""
     parameter = _WORD_START.sub("_", parameter).lower()
     if value is ... or value is None or _SECRET_NAME.search(parameter):
         return None
     if isinstance(value, os.PathLike):
-        # A path has lost one slash of a URL, by which its credentials would be found.
+        # `pathlib` collapses the `//` of a URL, so the usual search for credentials would miss them.
         text = None if _CREDENTIALS.search(str(value)) else _without_query(str(value))
     elif isinstance(value, str):
         text = _public_part(str(value), is_named_path=bool(_PATH_NAME.search(parameter)))
@@ -138,12 +142,12 @@ def _public_part(text: str, is_named_path: bool) -> str | None:
 
 
 def _without_query(path: str) -> str:
-    """A path may have been a URL, or be that of a request."""
+    """Removes a query string, since a path may have been a URL, or be the path of an HTTP request."""
     return public_part_of_url(path, _URL_DELIMITERS) if ":/" in path else _QUERY_OF_PATH.sub("", path)
 
 
 def _is_path(text: str, is_named_path: bool) -> bool:
-    """A slash or a dot does not tell: keys of AWS have the one, and tokens the other."""
+    """True if the text is likely a path. A slash or a dot is not enough: AWS keys have slashes, and tokens dots."""
     if not text or not text.isprintable() or "://" in text or _CREDENTIALS.search(text):
         return False
     if ("/" in text or "." in text or is_named_path) and os.path.exists(text):

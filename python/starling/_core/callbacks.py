@@ -1,4 +1,8 @@
-"""Task completion callbacks, run on a dedicated thread or exposed as awaitables."""
+"""Runs the callbacks of finished tasks on a dedicated thread, or exposes them as awaitables.
+
+The reader thread learns that a task is done, but must not run the user's code: a callback that waited for another
+future would deadlock.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ def call_when_done(task: Task, function: _Callback) -> None:
 
 
 def _run_callbacks() -> None:
-    """User callbacks get their own thread because they may wait for other futures."""
+    """Runs the queued callbacks forever, and prints their exceptions."""
     while True:
         function = _callback_queue.get()
         try:

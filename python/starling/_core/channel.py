@@ -1,6 +1,7 @@
 """`Channel`: the client's end of a connection. It dispatches incoming frames, and lets threads wait for them.
 
-One reader thread handles the frames. It runs the :meth:`Task.when_done` callbacks, which must not block.
+Any number of threads may share a client, so one reader thread handles all frames, and wakes the threads that wait for
+them. The reader thread also runs the :meth:`Task.when_done` callbacks, which therefore must not block.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class Channel:
         self.last_answers: dict[str, bytes] = {}
         """The latest response to each request in `rpc_request.REMEMBERED`."""
         self.has_futures_of_writes = False
-        """True once the user has got futures of a Dask graph with a known write."""
+        """True once the user has received futures of a Dask graph that contains a known write."""
         self._failure_waiters: set[Latch] = set()
         self._close_reason: Failure | None = None
         self._is_forked = False
@@ -63,7 +64,8 @@ class Channel:
         """In a worker process: reports to the node that a task is blocked, in a `wire.WAITS` frame with these flags.
         Returns a callback that reports that it has resumed."""
         self.keys = TaskKeys()
-        # A task that is about to fail, the number of the dependency that has killed its workers, and its key.
+        # The latest cause that the cluster has reported: the number of a task that is about to fail, and the number and
+        # key of the dependency that killed its workers. The key is reused for further dependents.
         self._cause: tuple[int, int, Any] = (0, 0, None)
         self.output_handlers: set[Callable[[], None]] = set()
         """One call for each topic on which tasks have printed, warned or logged since the last :meth:`show_output`."""
@@ -71,7 +73,7 @@ class Channel:
         _channels.add(self)
 
     def _tasks(self) -> list[Task]:
-        """All tasks. The lock is held, but finalizers may remove some meanwhile."""
+        """Returns all live tasks. The caller holds the lock, but finalizers may still remove tasks meanwhile."""
         return [task for reference in list(self._by_number.values()) if (task := reference()) is not None]
 
     # RPCs and waiting.
@@ -182,7 +184,7 @@ class Channel:
         return failure
 
     def _key_of(self, number: int) -> Any:
-        """The key of a task that has a future or is recent, or else `None`."""
+        """Returns the key of a task that has a future or was submitted recently, or else `None`."""
         task = reference() if (reference := self._by_number.get(number)) else None
         return dict(self.keys.recent.copy()).get(number) if task is None else task.key
 

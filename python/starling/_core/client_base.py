@@ -1,4 +1,8 @@
-"""The base class of the mixins that make up `Client`."""
+"""The base class of the mixins that make up `Client`.
+
+It declares the state that the mixins share. Lower layers can also use it as the type of a client, without importing
+`Client` itself.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,7 @@ class ClientBase(event_loop.LoopOwner):
         return (thread.runs_loop or (self._is_async and not self._is_beside_loop())) and not thread.is_blocking
 
     def _is_beside_loop(self) -> bool:
-        """True in a thread without an event loop, while another thread runs that of this asynchronous client."""
+        """True in a thread without an event loop, while another thread runs the loop of this asynchronous client."""
         return False
 
     @assignable_property

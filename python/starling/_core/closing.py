@@ -1,4 +1,8 @@
-"""The wait for running calls before a cluster is shut down. Killing them could leave their files half written."""
+"""Waits for the running calls before a cluster is shut down.
+
+Killing a call could leave its files half written. So a closing client releases its tasks, and gives the calls that have
+already started a limited time to finish.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +28,10 @@ _logger: Final = logging.getLogger("starling.client")
 
 
 def let_calls_finish(session: Session, timeout: float | str | None, ends_cluster: bool) -> None:
-    """Gives up the session's pending tasks, and waits until the workers have finished their unneeded calls.
+    """Releases the session's pending tasks, and waits until the workers have finished their unneeded calls.
 
-    The wait ends after `timeout`, or by default after the time in the setting `starling.close-timeout`. Unless closing
-    `ends_cluster`, the tasks of other clients, of `fire_and_forget` and of datasets continue.
+    The wait ends after `timeout`, or by default after the time in the setting `starling.close-timeout`. Unless
+    `ends_cluster` is true, the tasks of other clients, of `fire_and_forget` and of datasets continue.
     """
     if session.is_over or session._is_forked or not session.finishing.lists_other_jobs:
         return

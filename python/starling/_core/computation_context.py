@@ -1,4 +1,8 @@
-"""The hooks of `_computations` in a session: what tells it the computation of a task, and the bar of a wait."""
+"""The context variables that hold the current computation and its progress bar.
+
+The session reads them to attribute each task to a computation, and to draw the bar while it waits. They are defined
+here because `_core` cannot import `_computations`, which sets them.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,10 @@ bar: Final[contextvars.ContextVar[Bar | None]] = contextvars.ContextVar("bar", d
 
 
 def with_computation(session: Session, fields: bytes) -> bytes:
-    """Adds the number of the current computation to the JSON object of a task's options or of a query. No bytes stand
-    for an empty object."""
+    """Adds the number of the current computation to the JSON object of a task's options or of a query.
+
+    Empty `fields` stand for an empty object.
+    """
     current = computation.get()
     if current is None or not (field := current.number_field) or current.log is not session.computations:
         return fields

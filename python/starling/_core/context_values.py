@@ -1,4 +1,7 @@
-"""Sets a context variable for the duration of a block."""
+"""Sets a context variable for the duration of a `with` block.
+
+The previous value is restored even after an exception, so blocks can be nested.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tells the users' published datasets from internal ones."""
+"""Distinguishes the users' published datasets from internal ones.
+
+Starling also uses datasets to keep actors and shared futures alive, and these must not appear in `list_datasets`.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from starling._core import shared_names, shares
 
 ACTOR_PREFIX: Final = "starling.actor/"
 RESERVED_PREFIXES: Final = (ACTOR_PREFIX, shares.PREFIX)
-"""Those of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
+"""The prefixes of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
 
 
 def published(stored_names: Iterable[str]) -> list[Any]:

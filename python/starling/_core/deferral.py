@@ -1,14 +1,20 @@
-"""Placeholders: tasks that have futures, but that the cluster does not know yet.
+"""Placeholders: tasks that already have futures, but that have not been sent to the cluster yet.
 
-A *deferral* is a thread that waits for some results, and only then submits the tasks of its placeholders. A call that
-takes a placeholder is *buffered*: it is already pickled, has a placeholder itself, and is sent after its inputs. A
-placeholder takes over the number of its real task, and is an ordinary task from then on.
+Some graphs can be built only after an earlier stage has finished, but `persist` and `client.compute` must return their
+futures at once. These futures hold *placeholders*. A *deferral* is a thread that waits for the earlier results, and
+only then submits the real tasks. Each placeholder then takes over the number of its real task, and is an ordinary task
+from then on.
 
-Any other request needs the numbers at once. :meth:`Deferrals.submit_now` interrupts the waits of the deferrals, which
-then submit tasks that do not depend on the awaited results. Only a write is never sent just to be cancelled.
+A call that takes a placeholder as an input is *buffered*: it is pickled at once, gets a placeholder itself, and is sent
+after its inputs.
 
-The tasks that a deferral or a buffered call holds stop as the user's own would: they are dropped with the last
-placeholder, without a collection of garbage, and get its mark. See `docs/internals/python.md`.
+Any other request needs the real task numbers at once. For those requests, :meth:`Deferrals.submit_now` interrupts the
+waits of the deferrals, which then submit tasks that do not depend on the awaited results. The exception is the
+cancellation of a write: an unsent write is never sent just to be cancelled.
+
+The tasks that a deferral or a buffered call holds are stopped in the same way as the user's own. They are released with
+the last placeholder, without waiting for the garbage collector. If that placeholder is *marked* to let its running
+calls finish (see `finishing_calls.py`), they inherit the mark. See `docs/internals/python.md`.
 """
 
 from __future__ import annotations
@@ -31,7 +37,8 @@ if TYPE_CHECKING:
     from starling._core.task import Task
 
 DEFERRALS_MAX: Final = 32
-"""Callers submit further computations directly. A queue could deadlock, since a deferral may wait for any task."""
+"""Beyond this limit, computations are submitted directly. A queue could deadlock, since a deferral may wait for any
+task."""
 _BUFFERED_CALLS_MAX: Final = 100_000
 _BUFFERED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Beyond either limit, a call has its inputs submitted at once."""
@@ -53,7 +60,7 @@ class _BufferedCall:
     nbytes: int
     is_write: bool
     lets_calls_finish: bool = False
-    """True if its placeholder is marked. If that is dropped, the inputs get the mark, as they would on the cluster."""
+    """True if the call's placeholder is marked. If it is dropped, the inputs inherit the mark, as on the cluster."""
 
     def __del__(self) -> None:
         if self.lets_calls_finish:
@@ -61,7 +68,11 @@ class _BufferedCall:
 
 
 class _Interruptible:
-    """A generator in its place would put the exception in a cycle, with all the tasks in its frames."""
+    """The context manager of :meth:`Deferral.interruptible`.
+
+    A generator-based context manager would put the exception in a reference cycle, and so keep all the tasks in its
+    frames alive.
+    """
 
     def __init__(self, deferral: Deferral) -> None:
         self._deferral = deferral
@@ -75,19 +86,19 @@ class _Interruptible:
 
 
 class Deferral:
-    """The state of one thread. It holds its placeholders weakly, so dropping their futures ends the work."""
+    """The state of one deferral's thread. Placeholders are held weakly, so dropping their futures ends the work."""
 
     def __init__(self, placeholders: Sequence[Task], held: Iterable[Task], is_optional: bool, is_write: bool) -> None:
         self.first_serial = placeholders[0].serial
         self.is_optional = is_optional
         """False if only a cancellation may interrupt the waits."""
         self.is_write = is_write
-        """True if its work includes a known write."""
+        """True if the deferred work includes a known write."""
         self.is_interrupted = False
         self.is_abandoned = False
-        """True if nobody needs the tasks any more."""
+        """True if the tasks are no longer needed."""
         self.lets_calls_finish = False
-        """True if a placeholder is marked. If they are all dropped, the deferral's tasks get the mark."""
+        """True if a placeholder is marked. If all placeholders are dropped, the deferral's tasks inherit the mark."""
         self.finished = Latch()
         self.scope: Scope | None = None
         """Owns the tasks that the thread submits, while it runs."""
@@ -108,7 +119,7 @@ class Deferral:
         self.is_abandoned = self.is_interrupted = True
 
     def mark_tasks(self) -> None:
-        """After an error or an interrupt: the tasks that the deferral holds finish their calls when it drops them."""
+        """Marks the tasks that the deferral holds, so that their running calls finish when it releases them."""
         tasks = [task for reference in self._held if (task := reference()) is not None]
         if (scope := self.scope) is not None:
             tasks += scope.owned_tasks()
@@ -116,12 +127,12 @@ class Deferral:
             tasks[0]._session.finishing.mark(tasks)
 
     def mark_late_tasks(self) -> None:
-        """For those that the thread has submitted since the deferral was abandoned."""
+        """Marks the tasks that the thread has submitted since the deferral was abandoned."""
         if self.is_abandoned and self.lets_calls_finish:
             self.mark_tasks()
 
     def interruptible(self) -> _Interruptible:
-        """An interruption leaves the block silently, at its next wait for the cluster."""
+        """Returns a context manager whose block an interruption ends silently, at the next wait for the cluster."""
         return _Interruptible(self)
 
     def wait(self, event: Any, timeout: float | None) -> bool:
@@ -154,7 +165,7 @@ class Deferrals:
 
     @staticmethod
     def current() -> Deferral | None:
-        """The deferral whose thread this is."""
+        """Returns the deferral that runs on this thread, if any."""
         return _current.get()
 
     def has_capacity(self) -> bool:
@@ -194,7 +205,11 @@ class Deferrals:
         self.unsent[task.serial] = weakref.ref(task)
 
     def _run(self, deferral: Deferral, submits: list[Callable[[Deferral], Sequence[Task]]]) -> None:
-        """Takes the function out of its list, so that its tasks are released before the deferral counts as finished."""
+        """Runs the deferral's thread.
+
+        The function is popped from `submits`, so that no reference keeps its tasks alive once the deferral counts as
+        finished.
+        """
         # The lock is free once `start` has registered the placeholders.
         with self._lock:
             _current.set(deferral)
@@ -223,7 +238,7 @@ class Deferrals:
                 self._resolve(placeholder, tasks[position] if tasks else problem)
 
     def _resolve(self, placeholder: Task, outcome: Task | str) -> None:
-        """Gives a placeholder its task, or fails it for this reason."""
+        """Gives a placeholder its real task, or fails the placeholder if `outcome` is an error message."""
         if isinstance(outcome, str):
             callbacks = self._session.fail_placeholder(placeholder, outcome)
         else:
@@ -295,7 +310,7 @@ class Deferrals:
         cancelled = set(tasks)
         needs_write: set[Task] = set()
         withdrawn: set[Task] = set()
-        # A placeholder follows its inputs.
+        # The placeholders are in creation order, so each comes after its inputs.
         for task in self._placeholders():
             submission = getattr(task, "submission", None)
             if submission is None:
@@ -321,7 +336,7 @@ class Deferrals:
         self._wait_until_sent(tasks, lambda deferral: deferral.is_optional or is_cancellation)
 
     def wait_until_sent(self, tasks: Iterable[Task]) -> None:
-        """Like :meth:`submit_now`, but lets the deferrals take their time."""
+        """Like :meth:`submit_now`, but does not interrupt the deferrals."""
         self._wait_until_sent(tasks, lambda _: False)
 
     def _wait_until_sent(self, tasks: Iterable[Task], should_interrupt: Callable[[Deferral], bool]) -> None:

@@ -1,4 +1,8 @@
-"""Timeouts, given in seconds or as strings like `"100 ms"`."""
+"""Parses timeouts, and tracks deadlines.
+
+As in Dask, a timeout may be a number of seconds, a `timedelta`, or a string like `"100 ms"`. The parser is Starling's
+own, so that the client works without Dask.
+"""
 
 from __future__ import annotations
 

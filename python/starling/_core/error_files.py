@@ -1,6 +1,7 @@
-"""The files in which a worker keeps the errors that are too large for the scheduler. `large_errors.py` fetches them.
+"""Stores the errors that are too large for the scheduler in files on the worker. `large_errors.py` fetches them.
 
-They are files, since the process that has raised one may be busy or gone by then. All processes of a worker share them.
+The process that raised an error may be busy or gone by the time the client asks for it. Any other process of the same
+worker can read the file.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from starling._protocol.error_format import UncutRecordsFile
 _TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024
 _FILES_MAX: Final = 1000
 _NAME: Final = re.compile(r"\d{20}-[0-9a-f]{16}-\d+")
-"""Names sort by age, and have the size, so that one listing tells what to delete."""
+"""A file name sorts by age and includes the file's size, so that one listing tells which files to delete."""
 
 
 def store(records: bytes) -> UncutRecordsFile | None:
@@ -39,7 +40,7 @@ def store(records: bytes) -> UncutRecordsFile | None:
 
 
 def read(names: Sequence[str]) -> list[bytes | None]:
-    """Referenced by pickles: the content of each file, or `None` if it is gone."""
+    """Returns the contents of each file, or `None` if it is gone. Pickles refer to this function by name."""
     folder = _folder()
     contents: list[bytes | None] = []
     for name in names:

@@ -92,7 +92,7 @@ class Done(Coroutine[Any, Any, None]):
         return self.__await__().throw(*error)
 
     def close(self) -> None:
-        """There is nothing to stop."""
+        """Does nothing, since the call has already ended."""
 
 
 async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
@@ -151,7 +151,7 @@ async def call_within(call: Callable[[], Any], timeout: float | None) -> Any:
 
 
 async def gather_all(awaitables: Iterable[Awaitable[Any]]) -> None:
-    """Raises the first error only after all have finished, so that a cleanup finds everything that has started."""
+    """Awaits all awaitables, and only then raises the first error, so that a cleanup finds all that has started."""
     import asyncio
 
     for outcome in await asyncio.gather(*awaitables, return_exceptions=True):
@@ -262,7 +262,7 @@ _shared_lock = threading.Lock()
 
 
 def shared_loop(thread_name: str = "starling-loop") -> Any:
-    """The loop shared by all blocking clients, or with a name another one."""
+    """Returns the loop that all blocking clients share. Another `thread_name` gives a separate loop."""
     import asyncio
 
     with _shared_lock:

@@ -41,15 +41,15 @@ _DROPPED_KEYS_MAX: Final = 64 * 1024
 
 class FinishingCall(NamedTuple):
     task_index: int
-    """Identifies its task within the client's job."""
+    """Identifies the call's task within the client's job."""
     number: int | None
-    """The `Task.number` of its task. `None` if the client's companion process no longer remembers the task."""
+    """The `Task.number` of the call's task, or `None` if the client's sidecar process no longer remembers the task."""
     worker: str
     function: str
     keys: Sequence[str]
     has_resources: bool
     may_write: bool
-    """True if the call may be one of a known writer, such as `to_parquet`. False if it certainly is not."""
+    """True if the call may belong to a known writer, such as `to_parquet`. False if it certainly does not."""
 
 
 class FinishingCalls:
@@ -151,7 +151,7 @@ class FinishingCalls:
         return self._drop_count != self._listed_drop_count
 
     def expect_keys(self, keys: Iterable[Any]) -> None:
-        """Precedes the submission of tasks with these keys. The list is outdated if a dropped future had one."""
+        """Invalidates the cached list if a dropped future had one of these keys. Call it before submitting them."""
         if self.has_new_drops and not self.dropped_keys.isdisjoint(keys):
             self._invalidate_cache()
 
@@ -161,7 +161,7 @@ class FinishingCalls:
         self.start_watcher()
 
     def note_failure(self) -> Callable[[], None]:
-        """Needs the session's lock. Returns a callback to run after unlocking."""
+        """Records that a task has failed. Needs the session's lock, and returns a callback to run after unlocking."""
         self._invalidate_cache()
         return self.start_watcher
 

@@ -1,4 +1,7 @@
-"""Pauses the cyclic garbage collector while many objects are created, which it would scan repeatedly for nothing."""
+"""Pauses the cyclic garbage collector.
+
+Creating many objects, as for a large graph, triggers repeated collections that scan them all and free nothing.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""All that a client tells or asks a journal. `_resume/client_hooks.py` implements it, and is imported only for one."""
+"""The interface through which a client calls the journal of a resumable job.
+
+The defaults here do nothing. `_resume/client_hooks.py` has the real implementation, which is imported only if the
+client has a journal, so other programs do not pay for resuming.
+"""
 
 from __future__ import annotations
 
@@ -33,46 +37,46 @@ LATEST_PLAN: Final = max(PlanVersion)
 
 
 class JournalHooks:
-    """These defaults apply without a journal, after its job has finished, and to what tasks submit."""
+    """The default hooks, which apply without a journal, after the journal's job has finished, and inside tasks."""
 
     plan_version = LATEST_PLAN
     allows_deferral = True
     """False if futures need the fingerprints of their tasks at once."""
     allows_engine_writes = True
-    """False if files must be recorded, which only tasks do."""
+    """False if the written files must be recorded in the journal, which only Python tasks do."""
     allows_lowering_by_options = True
     """False if the tasks must not depend on options such as `retries`, since their fingerprints would too."""
     annotations: tuple[str, ...] = ()
     """The annotations that Dask's optimizer must not drop."""
 
     def if_active(self) -> JournalHooks:
-        """These hooks if they apply to a task that is submitted here and now, and otherwise the defaults."""
+        """Returns these hooks if they apply to a task that is submitted here and now, and otherwise the defaults."""
         return self
 
     def note_run(self) -> None:
-        """The program runs a function on all workers."""
+        """Called when the program runs a function on all workers."""
 
     def note_plugin(self, plugin: Any) -> None:
-        """The program registers a plugin for workers."""
+        """Called when the program registers a worker plugin."""
 
     def note_data(self, task: Task, value: Any) -> None:
-        """The program has scattered a value."""
+        """Called when the program has scattered a value."""
 
     def plan_calls(
         self, func: Callable[..., Any], function: PickledFunction, kwargs: Mapping[str, Any], is_pure: bool
     ) -> ResumableCalls | None:
-        """What submits the calls of one `submit` or `map` in place of the session."""
+        """Returns an object that submits the calls of one `submit` or `map`, or `None` to leave that to the session."""
         return None
 
     def plan_graph(self, graph: TaskGraph, target: TargetCluster) -> None:
         """May replace tasks by their saved results, and set the graph's `saver`."""
 
     def compute_frames(self, roots: list[Any], compute: Callable[[], Any]) -> Any:
-        """Returns `compute()`, or the result that the engine has given for these expressions in an earlier run."""
+        """Returns `compute()`, or the result that the SQL engine gave for these expressions in an earlier run."""
         return compute()
 
     def drop_unreadable(self, error: Exception) -> bool:
-        """True if the error is that of a saved result, which a new attempt will compute instead."""
+        """True if the error comes from an unreadable saved result, which a new attempt will compute instead."""
         return False
 
     def call_writer(self, wrapper: str, write: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -84,7 +88,7 @@ NO_JOURNAL: Final = JournalHooks()
 
 
 def of_program() -> JournalHooks:
-    """The hooks of the program's client that has a journal, if there is one. It need not be the default."""
+    """Returns the hooks of the program's client that has a journal, even if that is not the default client."""
     clients = filter(None, (open_clients.default(), *open_clients.all_open()))
     return next((hooks for client in clients if (hooks := client._journal()) is not NO_JOURNAL), NO_JOURNAL)
 

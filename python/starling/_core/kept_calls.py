@@ -1,7 +1,8 @@
-"""What the client keeps of a pending call, for the note that `call_notes.py` writes if it fails.
+"""Keeps a summary of each pending call, for the note that `call_notes.py` writes if the call fails.
 
-That is the small, immutable arguments, and where to find the names of the parameters. So it keeps no data alive. Every
-call pays for this module, and only a failed one for the other.
+The summary has only the small, immutable arguments, and a way to find the names of the parameters, so it keeps no large
+data alive. This module runs for every call and must be cheap. The costly work is left to `call_notes.py`, which runs
+only after a failure.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _SMALL_CLASSES: Final = (
     ("pandas", "Period"),
     ("cftime", "datetime"),
 )
-"""By module and name. No argument can be of a module that is not imported."""
+"""The module and name of each class. A module that has not been imported is skipped, since it has no instances."""
 _CHARACTERS_MAX: Final = 2000
 _WRAPPERS_MAX: Final = 16
 
@@ -44,7 +45,7 @@ class Callee:
     def __init__(self, name: str, function: Callable[..., Any], keywords: Mapping[str, Any]) -> None:
         self.name = name
         self.parameters: types.CodeType | Callable[..., Any] | None = None
-        """What has the names of the parameters: the code of a Python function, or a built-in function."""
+        """The source of the parameter names: the code of a Python function, or a built-in function."""
         self.bound_count = 0
         """The number of leading parameters that a method or a partial function fills itself."""
         self.keywords = dict(zip(keywords, keep_arguments(keywords.values()), strict=True)) if keywords else {}
@@ -79,7 +80,7 @@ class Callee:
 
 
 KeptCall: TypeAlias = tuple[Callee, Sequence[Any]]
-"""With the positional arguments. A record would cost each task a call of its constructor."""
+"""A callee with its positional arguments. This is a plain tuple, which saves a constructor call for each task."""
 
 
 def keep_arguments(arguments: Iterable[Any]) -> list[Any]:
@@ -103,7 +104,10 @@ def _is_small(kind: type) -> bool:
 
 
 def keep_calls(callee: Callee, tasks: Sequence[Task], calls: Sequence[Sequence[Any]]) -> None:
-    """Each task keeps its call until it has finished. The session keeps the latest, for the failures of dependents."""
+    """Stores each call on its task until the task has finished.
+
+    The session also keeps the latest calls, to explain the failures of their dependents.
+    """
     if not tasks:
         return
     if not _SMALL_TYPES.issuperset(map(type, itertools.chain.from_iterable(calls))):

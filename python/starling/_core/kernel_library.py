@@ -1,5 +1,8 @@
-"""The shared library with the kernels for blocks of arrays, which a node sends to its processes. `_blocks/` loads
-it."""
+"""Holds the shared library with the native array kernels, which a node sends to its Python processes.
+
+The library is embedded in the `starling` binary, so the Python package needs no compiled extension. It arrives as a
+file descriptor, and `_blocks/` loads it on first use.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,13 @@ import sys
 from starling import _os
 
 descriptor = -1
-"""It stays open, since the dynamic loader knows a library by its path in `/proc/self/fd`."""
+"""The library's file descriptor. It stays open, since the dynamic loader identifies the library by its path in
+`/proc/self/fd`."""
 _contents = b""
 
 
 def receive(received: int) -> None:
-    """Keeps the first library."""
+    """Keeps the descriptor of the first library that arrives, and closes any later one."""
     global descriptor
     if descriptor < 0:
         descriptor = received
@@ -31,7 +35,7 @@ def receive_contents(received: int) -> None:
 
 
 def find_descriptor() -> int:
-    """-1 if this process has no library."""
+    """Returns the library's file descriptor, or -1 if this process has no library."""
     if descriptor < 0 and _contents and sys.platform == "linux":
         with contextlib.suppress(OSError), open(_os.create_shared_file(), "wb") as file:
             file.write(_contents)

@@ -1,4 +1,8 @@
-"""Namespaces for user-chosen task keys, for when several clients share one session."""
+"""Namespaces for user-chosen task keys, for when several clients share one session.
+
+The clients that tasks create in a worker process share that process's session. Without a private namespace, two
+unrelated tasks that choose the same key would get each other's results.
+"""
 
 from __future__ import annotations
 

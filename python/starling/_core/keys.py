@@ -1,4 +1,8 @@
-"""Tells the keys that identify a value from those that the user has chosen."""
+"""Distinguishes task keys that contain a hash from keys that the user has chosen.
+
+Equal keys with a hash mean the same computation, so a result can be reused. A key such as `"x"` may mean something
+different in each graph.
+"""
 
 from __future__ import annotations
 

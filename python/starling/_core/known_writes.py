@@ -1,8 +1,8 @@
-"""The tasks of a session that call a writer which Starling knows, such as that of `to_csv`.
+"""Tracks the tasks of a session that call a known writer, such as `to_csv`, so that old writes cannot undo new ones.
 
-Such a call finishes after its task was cancelled or released. It is then *stale*, and could replace what a later write
-has written. So each write first waits for the stale ones of this session, and the first write also for those of clients
-that have left, such as the previous run of the same script.
+A running write is allowed to finish after its task was cancelled or released. It is then *stale*, and could overwrite
+the files of a later write. So each write first waits for the stale writes of this session. The first write also waits
+for those of clients that have disconnected, such as the previous run of the same script.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ class KnownWrites:
     def __init__(self, session: Session) -> None:
         self._session: Session = weakref.proxy(session)
         self.has_any = False
-        """True once the session has begun a write. Until then, none can be stale."""
+        """True once the session has begun a write. Until then, it can have no stale writes."""
         self._has_checked_departed = False
         # The numbers of the writing tasks. Any task up to `_last_forgotten` may be one too.
         self._numbers: set[int] = set()
         self._last_forgotten = 0
 
     def mark(self, tasks: Sequence[Task]) -> None:
-        """Names these tasks to the cluster as writes. That must follow their submission, and precede their release."""
+        """Tells the cluster that these tasks are writes. Call it after submitting them, and before releasing them."""
         if len(self._numbers) >= _NUMBERS_MAX:
             self._last_forgotten, self._numbers = max(self._numbers.copy()), set()
         self._numbers.update(task.number for task in tasks)
@@ -55,7 +55,7 @@ class KnownWrites:
         return self._session.finishing.start_gate(functools.partial(self._wait, deferrals))
 
     def wait_for_stale(self) -> None:
-        """For a write that the client itself begins."""
+        """Blocks until no stale write is running. This is for a write that the client itself begins."""
         deferrals = self._abandoned_deferrals()
         if self._may_be_stale(deferrals):
             self._wait(deferrals)
@@ -71,13 +71,19 @@ class KnownWrites:
         return bool(abandoned) or any(map(self._is_write, self._session.finishing.refresh()))
 
     def _is_write(self, call: FinishingCall) -> bool:
-        """A process cannot always tell what it is calling, but a task that was not named as a write calls no writer."""
+        """True if a finishing call may be a write.
+
+        A worker process cannot always tell what it is calling, but a task that was never marked as a write calls no
+        known writer.
+        """
         number = call.number
         return call.may_write and (number is None or number <= self._last_forgotten or number in self._numbers)
 
     def _jobs_of_departed_writers(self) -> set[int]:
-        """The jobs of the stale writes whose clients have left. Asking all workers is slow, so once there are none,
-        the answer is final."""
+        """Returns the jobs of the stale writes whose clients have disconnected.
+
+        Asking all workers is slow, so they are not asked again after an empty answer.
+        """
         if self._has_checked_departed or not self._session.finishing.lists_other_jobs:
             return set()
         entries = []
@@ -106,7 +112,7 @@ class KnownWrites:
         self._session.finishing.wait_for(self._is_write)
 
     def _abandoned_deferrals(self) -> list[Deferral]:
-        """Those that are about to release their writes."""
+        """Returns the other abandoned deferrals that are about to release their writes."""
         deferrals = self._session.deferrals
         others = deferrals.running.copy() - {deferrals.current()}
         return [deferral for deferral in others if deferral.is_abandoned and deferral.is_write]

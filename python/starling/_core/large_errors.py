@@ -1,7 +1,8 @@
-"""Fetches large errors from the workers that keep them in `error_files.py`.
+"""Fetches large errors from the workers, which store them through `error_files.py`.
 
-The scheduler has only a cut form of such an error, which it copies for every dependent task and gets back after a
-failover. The client fetches the uncut form once, as soon as it hears of it, since the worker may leave.
+The scheduler copies an error for every dependent task, and gets it back after a failover, so it keeps only a truncated
+form of a large error. The client fetches the full error once, as soon as it learns of the failure, since the worker may
+leave.
 """
 
 from __future__ import annotations
@@ -44,13 +45,16 @@ class LargeErrors:
         self._kept_bytes = 0
         # Finalizers cannot take the lock.
         self._freed_bytes: deque[int] = deque()
-        # It has at most the kept downloads, and one for each thread that reads an error.
+        # The queue is bounded: it has at most the kept downloads, and one for each thread that reads an error.
         self._queue: list[_Download] = []
         self._is_fetching = False
         self._reader_thread = 0
 
     def prefetch(self, location: UncutRecordsFile) -> Callable[[], bytes | None]:
-        """For the reader thread. Returns a function that waits for the records, and gives `None` if they are lost."""
+        """Starts a download. Called on the reader thread.
+
+        Returns a function that waits for the error's records, and returns `None` if they are lost.
+        """
         self._reader_thread = threading.get_ident()
         with self._lock:
             while self._freed_bytes:
@@ -69,13 +73,13 @@ class LargeErrors:
             return self._enqueue(location)
 
     def _wait(self, download: _Download) -> bytes | None:
-        # The reader thread would wait for itself, and a forked child has none.
+        # The reader thread would wait for itself, and a forked child has no reader thread.
         if threading.get_ident() != self._reader_thread and not self._session._is_forked:
             download.done.wait(_TIMEOUT_SECONDS)
         return download.records
 
     def _enqueue(self, location: UncutRecordsFile) -> _Download:
-        """Needs the lock."""
+        """Queues a download, and starts the download thread if necessary. The caller holds the lock."""
         download = _Download(location)
         if not self._is_fetching:
             try:
@@ -90,7 +94,7 @@ class LargeErrors:
 
     def _fetch_queued(self) -> None:
         while batch := self._take_batch():
-            # Whatever fails here, the error keeps its cut form.
+            # Whatever fails here, the user still gets the truncated error.
             with contextlib.suppress(Exception):
                 self._fetch(batch)
             while batch:

@@ -1,4 +1,8 @@
-"""`Latch`: an event that Ctrl-C cannot break."""
+"""`Latch`: an event that is safe against Ctrl-C.
+
+The user's threads wait on latches that the reader thread sets. If an interrupt could make `set` hang, the whole client
+would hang.
+"""
 
 from __future__ import annotations
 

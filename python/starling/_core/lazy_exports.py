@@ -1,4 +1,8 @@
-"""Lazy re-exports, for public modules whose layer may not import the module that defines the name."""
+"""Lazy re-exports for public modules.
+
+A public module may have to offer a name that a higher layer defines. Importing that name on first use avoids an import
+cycle.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The registry of this process's open clients: the default client, the current client, and Dask's scheduler."""
+"""The registry of this process's open clients: the default client, the current client, and Dask's scheduler.
+
+As in Dask, calls such as `x.compute()` and `Lock()` find their client implicitly. This module decides which client they
+get, and notifies the integration with Dask whenever that changes.
+"""
 
 from __future__ import annotations
 

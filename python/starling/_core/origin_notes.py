@@ -1,4 +1,8 @@
-"""The note that says where in a Dask collection an exception was raised. `_graph/error_notes.py` adds the details."""
+"""Adds a note to an exception that says where in a Dask collection it was raised.
+
+A traceback shows the failed function, but not the block or partition on which it failed, or the worker.
+`_graph/error_notes.py` provides these details from the graph.
+"""
 
 from __future__ import annotations
 
@@ -18,17 +22,17 @@ _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/")
 
 
 class Origins(Hashable, Protocol):
-    """Knows the tasks of one graph."""
+    """Describes the failed tasks of one graph."""
 
     def __call__(self, key: Any, code: types.CodeType | None, /) -> str | None:
-        """Takes the key of a failed task and the user's function in it. Describes its data."""
+        """Describes the data of a failed task, given its key and the code of the user's function in it."""
 
     def find_call(self, key: Any) -> KeptCall | None:
-        """For a delayed call."""
+        """Returns the function and arguments of the task with this key, if the task is a delayed call."""
 
 
 class OriginNote(str):
-    """Unlike other notes, it may be shown on the dashboard."""
+    """A note on the origin of an exception. Unlike other notes, it may be shown on the dashboard."""
 
     __slots__ = ()
 
@@ -39,7 +43,10 @@ class OriginNote(str):
 def add_note(
     error: BaseException, key: Any, graphs: Sequence[Origins], replaced: str | None = None, worker: str = ""
 ) -> str | None:
-    """Returns the note, if there is one. It takes the place of `replaced`. Later graphs are asked first."""
+    """Adds the note in place of the note `replaced`, and returns it. Returns `None` if there is nothing to say.
+
+    The last of `graphs` that knows the key describes the task.
+    """
     code = users_code(error)
     places = (describe(key, code) for describe in reversed(graphs))
     place = next(filter(None, places), None)
@@ -60,7 +67,7 @@ def add_note(
 
 
 def describe_task(key: Any) -> str:
-    """The user may have named an array or a call after its URL."""
+    """Names a task by its key, without credentials, since the user may have named an array or a call after a URL."""
     return f"by the task {without_credentials(repr(key))}"
 
 

@@ -1,4 +1,8 @@
-"""Restricted unpickling of the results and exceptions of internal calls, so that they cannot run code in the client."""
+"""Loads the results and exceptions of internal calls with a restricted unpickler.
+
+An ordinary pickle can run any code. Internal calls return only plain data, so the client need not give their answers
+that power.
+"""
 
 from __future__ import annotations
 

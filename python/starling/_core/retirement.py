@@ -1,4 +1,8 @@
-"""Retires workers, and waits until the cluster no longer lists them."""
+"""Retires workers, and waits until the cluster no longer lists them.
+
+The scheduler replies before the workers have disconnected. Without the wait, a caller could still see them among the
+cluster's workers.
+"""
 
 from __future__ import annotations
 

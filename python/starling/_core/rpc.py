@@ -1,4 +1,8 @@
-"""Makes an RPC to the cluster either blocking or awaitable, depending on the client."""
+"""Makes an RPC to the cluster either blocking or awaitable, depending on the client.
+
+So a method needs only one implementation for both kinds of client. In both cases, a response that arrives after an
+interruption goes to a callback, which can undo the request's effect, such as acquiring a lock.
+"""
 
 from __future__ import annotations
 

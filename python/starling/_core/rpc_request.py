@@ -1,4 +1,8 @@
-"""`RpcRequest`: one request to the cluster, and its response."""
+"""`RpcRequest`: one request to the cluster, and its response.
+
+The caller sends the request and waits, and the reader thread stores the response. An interrupted request may still take
+effect, so the object also handles cancellation and late responses.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Releases the tasks that a call has submitted for itself, if that call raises an error or is interrupted.
 
-Reference counts cannot do that: a traceback keeps every frame alive, and a prompt keeps the last traceback.
+Reference counting alone would keep these tasks running: a traceback keeps every frame alive, and an interactive prompt
+keeps the last traceback.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from starling._core.task import Task
 
 _IGNORED_INTERRUPTS_MAX: Final = 3
-"""So many further presses of Ctrl-C do not cut a release short."""
+"""The number of further presses of Ctrl-C that are ignored while the tasks are being released."""
 
 
 class Scope:
@@ -24,7 +25,7 @@ class Scope:
     enclosing scope, or else to their futures."""
 
     def __init__(self, session: Session, is_blocking: bool = False) -> None:
-        """A scope `is_blocking` if the user gets no futures of its tasks."""
+        """`is_blocking` means that the user gets no futures of the scope's tasks."""
         self._session = session
         self._thread = threading.get_ident()
         self._parent = session.scopes.current()
@@ -75,7 +76,7 @@ class Scopes:
         return (scope := self.current()) is not None and scope.is_blocking
 
     def own(self, tasks: Iterable[Task]) -> None:
-        """Gives new tasks to this thread's scope, if it has one. That must precede their submission."""
+        """Gives new tasks to this thread's scope, if it has one. Call it before submitting the tasks."""
         # This runs for each task of a graph, so it saves the call of `current`.
         reference = self.by_thread.get(threading.get_ident())
         if reference is not None and (scope := reference()) is not None:

@@ -1,7 +1,10 @@
-"""The failure that the program has got last, for `Client.debug`.
+"""Remembers the last failure that the user's program has seen, which `Client.debug` takes by default.
 
-Every error of a call that waits for the cluster replaces it, also one that cannot be debugged. Within a computation,
-Starling handles failures itself. So there, one counts only once the computation raises its exception.
+Every error from a call that waits for the cluster replaces the remembered failure, even an error that cannot be
+debugged. Otherwise `debug` would open an older failure than the user expects.
+
+Within a computation, Starling may handle a failure itself. So that failure counts only once the computation raises its
+exception.
 """
 
 from __future__ import annotations
@@ -37,17 +40,18 @@ clock: Final = itertools.count(1)
 
 
 class FailedCall(NamedTuple):
-    """A failed task, whose call the companion knows. Unlike a future, it keeps no key taken."""
+    """A failed task, whose call the sidecar process still has. Unlike a future, this does not reserve its key."""
 
     number: int
     key: Any
-    """That of the task or step that has failed first, if it is known, and otherwise its own."""
+    """The key of the task or step that failed first, if it is known, and otherwise this task's own key."""
     is_own: bool
-    """True if the task is known to have failed itself, and not by an input."""
+    """True if the task is known to have failed itself, and not because of an input."""
     has_killed_process: bool
     stored_inputs: Sequence[Task]
     may_write: bool
-    """True if it belongs to a blocking computation that may have writes. The session knows those of futures."""
+    """True if the task belongs to a blocking computation that may include writes. The session tracks the writes of
+    futures."""
 
     @classmethod
     def of(cls, task: Task) -> FailedCall:
@@ -61,14 +65,15 @@ class FailedCall(NamedTuple):
 
 class SeenFailure(NamedTuple):
     target: FailedCall | FailedGraph | str
-    """A string says why it cannot be debugged."""
+    """What has failed, or a string that says why the failure cannot be debugged."""
     session: weakref.ref[Session] | None = None
     arrival: int | None = None
-    """That of the task's failure, by the `clock`. `None` for an error that no task has."""
+    """When the task's failure arrived, according to `clock`. `None` for an error that belongs to no task."""
     error_id: int = 0
-    """That of its exception. It refers to none, since a traceback keeps the program's variables alive."""
+    """The `id` of the exception. A reference would keep the program's variables alive through the traceback."""
     code: types.CodeType | None = None
-    """That of the last frame of the task's traceback. Each exception has its own."""
+    """The code object of the last frame of the task's traceback. Each exception has its own, so it identifies the
+    exception."""
 
     @classmethod
     def of(cls, task: Task, error: BaseException | None = None) -> SeenFailure:
@@ -92,20 +97,20 @@ class _RaisedCodes(NamedTuple):
 class _Latest(NamedTuple):
     failure: SeenFailure
     raised_before: _RaisedCodes
-    """As of the time when the program got it."""
+    """The exceptions that had been raised when the program saw this failure."""
     newest_arrival: int
-    """Among all failures and other errors that the program has got."""
+    """The latest arrival among all failures and other errors that the program has seen."""
 
 
 _latest: _Latest | None = None
 _remembered: Final[deque[SeenFailure]] = deque(maxlen=_REMEMBERED_MAX)
-"""For an exception that the program has got earlier, and raises now."""
+"""The recent failures, in case the program later raises an exception that it has received earlier."""
 _input_holders: Final[weakref.WeakSet[Task]] = weakref.WeakSet()
-"""The tasks that have got `stored_inputs` since the last failure."""
+"""The tasks whose `stored_inputs` have been set since the last failure."""
 
 
 def keep_inputs(task: Task, stored_inputs: Sequence[Task]) -> None:
-    """Keeps them until the task has finished, or the program gets the failure of another."""
+    """Keeps a task's scattered inputs until the task has finished, or the program sees another task's failure."""
     task.stored_inputs = stored_inputs
     _input_holders.add(task)
 
@@ -123,7 +128,7 @@ def _release_other_inputs(kept_inputs: Sequence[Task]) -> None:
 
 
 def note(failure: SeenFailure) -> None:
-    """Records that the caller hands this failure over."""
+    """Records that the caller is about to pass this failure to the program."""
     global _latest
     computation = computation_context.computation.get()
     if computation is not None and not (computation.is_blocking and computation.ended_at is not None):
@@ -138,12 +143,12 @@ def note(failure: SeenFailure) -> None:
 
 
 def note_other(reason: str) -> None:
-    """For an error that cannot be debugged."""
+    """Records an error that cannot be debugged, and the reason."""
     note(SeenFailure(reason))
 
 
 def note_raised(error: BaseException, handled: SeenFailure | None) -> None:
-    """Follows a computation that has raised this error. `handled` is the last failure within it."""
+    """Records that a computation has raised this error. `handled` is the last failure within the computation."""
     if handled is not None and handled.error_id == id(error):
         note(handled)
     else:
@@ -151,7 +156,10 @@ def note_raised(error: BaseException, handled: SeenFailure | None) -> None:
 
 
 def note_failed_among(tasks: Sequence[Task]) -> None:
-    """For failed tasks that the program has got without their exceptions. One that it has just seen stays."""
+    """Records failed tasks that the program has received without their exceptions.
+
+    If the last seen failure is among them, it remains the last.
+    """
     failure = None if _latest is None else _latest.failure
     if failure is not None and isinstance(failure.target, FailedCall):
         failures = (task.failure for task in tasks)
@@ -162,8 +170,10 @@ def note_failed_among(tasks: Sequence[Task]) -> None:
 
 
 def note_status(task: Task) -> None:
-    """For a failed task whose status the program has read. That is news only if its failure has arrived after all
-    those that the program has got."""
+    """Records that the program has read the status of a failed task.
+
+    That counts only if the task's failure is newer than all failures that the program has seen.
+    """
     failure, latest = task.failure, _latest
     if failure is not None and (latest is None or failure.arrival > latest.newest_arrival):
         note(task.as_seen_failure())
@@ -178,7 +188,7 @@ def forget(session: Session) -> None:
 
 
 def find_latest() -> SeenFailure | None:
-    """The last failure. An earlier one becomes that if the program has raised its exception since."""
+    """Returns the last seen failure, or an earlier one if the program has raised its exception since."""
     global _latest
     if (latest := _latest) is None:
         return None

@@ -1,4 +1,9 @@
-"""`Session`: submits a client's tasks, finds them by key, and cancels them."""
+"""`Session`: submits a client's tasks, finds them by key, and cancels them.
+
+The cluster knows tasks only by number, so the session maps Dask's keys to tasks. It holds the tasks weakly, so that a
+result is released when its last future is dropped. Several clients can share one session, as they do inside a worker
+process.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +58,7 @@ class Session(Channel):
         self._last_cancellation = 0
         self._cancelled_results: weakref.WeakSet[Task] = weakref.WeakSet()
         self.cancel_listeners: set[Callable[[], None]] = set()
-        """They are called after each :meth:`cancel`, which may also concern finished tasks."""
+        """The callbacks to run after each :meth:`cancel`, which may also concern finished tasks."""
         self.last_retry = 0
         """The time of the last :meth:`retry`, by `seen_failures.clock`."""
         self.has_submitted = False
@@ -63,11 +68,11 @@ class Session(Channel):
         self.has_fired = False
         """True once the client has tasks that outlive it."""
         self.no_python_reason: str | None = None
-        """Set while the cluster has workers, but none with this Python. It names the remedy."""
+        """An explanation with advice, set while the cluster has workers, but none with this version of Python."""
         self.no_sql_reason: str | None = None
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.counts_tasks = False
-        """True if the other side keeps a tally for each computation. A companion does, and a node does not."""
+        """True if the other side counts the tasks of each computation. A sidecar process does, and a node does not."""
         self.computations: ComputationLog | None = None
         """Created by the first computation."""
         self.recent_calls: deque[tuple[Any, KeptCall]] = deque(maxlen=_RECENT_CALLS_MAX)
@@ -92,8 +97,12 @@ class Session(Channel):
         save_request: bytes | None = None,
         may_wait_for_key: bool = True,
     ) -> Task:
-        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. `save_request`
-        asks the worker to save the result in a journal. The call waits for an unneeded one with its key."""
+        """Submits a call without waiting.
+
+        With `is_listed`, :meth:`find` can look the task up by key. `save_request` asks the worker to save the result in
+        a journal. If a finishing call with the same key is still running, the new task is held back until that call has
+        ended.
+        """
         if is_listed and key in self.finishing.dropped_keys:
             self.finishing.expect_keys([key])
         gate = self.finishing.gate_for(key) if self.finishing.may_exist and may_wait_for_key else None
@@ -172,7 +181,7 @@ class Session(Channel):
         to run."""
         with self._lock:
             if placeholder.number not in self._by_number:
-                # It has been released.
+                # The placeholder has been released.
                 return ()
             placeholder.number, task.number = task.number, placeholder.number
             self._by_number[placeholder.number] = weakref.ref(placeholder)
@@ -188,7 +197,7 @@ class Session(Channel):
             return () if task.status == PENDING else placeholder._set_done(task.status, task._value, task.failure)
 
     def fail_placeholder(self, placeholder: Task, problem: str) -> Sequence[Callable[[], None]]:
-        """Returns the callbacks to run."""
+        """Fails a placeholder whose task could not be submitted. Returns the callbacks to run."""
         failure = Failure(errors.CLUSTER_LOST, f"{placeholder.key} could not be submitted: {problem}")
         with self._lock:
             return placeholder._set_done(failure.status, None, failure) if placeholder.status == PENDING else ()
@@ -251,7 +260,7 @@ class Session(Channel):
         return tasks
 
     def _prefix(self, options: bytes, inputs: Sequence[Input] = ()) -> bytes:
-        """What precedes the value in a request. This returns once the cluster knows all inputs."""
+        """Encodes the options and inputs that precede a request's value. Waits until the cluster knows all inputs."""
         options = with_computation(self, options)
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options
         if not inputs:
@@ -436,11 +445,13 @@ class Session(Channel):
         self._drop(placeholders, Failure(errors.CANCELLED, "the write was cancelled: start it again"))
 
     def release(self, tasks: Sequence[Task], lets_calls_finish: bool) -> None:
-        """Releases tasks although something still refers to them. Unlike a cancellation, that spares those which
-        other tasks need."""
+        """Releases tasks although something still refers to them.
+
+        Unlike a cancellation, a release spares the tasks that other tasks need.
+        """
         if not tasks or self.is_over or self._is_forked:
             return
-        # Cancelled tasks may be those of a release that Ctrl-C has cut short.
+        # A task may already be cancelled if Ctrl-C has interrupted an earlier release.
         may_leave_calls = lets_calls_finish and any(task.status in (PENDING, CANCELLED) for task in tasks)
         if may_leave_calls:
             self.finishing.mark(tasks)
@@ -460,7 +471,7 @@ class Session(Channel):
     def _drop(self, tasks: Sequence[Task], failure: Failure, may_leave_calls: bool = False) -> None:
         callbacks: list[Callable[[], None]] = []
         with self._lock:
-            # The last go first, so that none of them begins in the slot of an earlier one.
+            # Release in reverse order, so that no later task starts in the slot that an earlier one has just freed.
             for task in reversed(tasks):
                 self._connection.release(task.number)
                 self._by_number.pop(task.number, None)

@@ -1,5 +1,7 @@
-"""The names of locks, events, queues, variables and datasets. Dask accepts numbers, paths and tuples too, but the
-cluster stores strings."""
+"""Encodes the names of locks, events, queues, variables and datasets.
+
+Dask also accepts numbers, paths and tuples as names, but the cluster stores only strings.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Shares: internal datasets that the cluster keeps while they are linked, or while a client has futures of them.
+"""Shares: internal datasets through which clients pass futures to each other, as in queues and variables.
 
-`crates/pyhost/src/session/shared_futures.rs` implements them.
+A future belongs to one client, but its result must stay available to the receiver after the sender has dropped it. The
+cluster keeps a share while it is *linked*, as by a queue's item, or while any client has futures of it.
+`crates/pyhost/src/session/shared_futures.rs` implements shares.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ _DONE_SUFFIX: Final = ".done"
 _LEASES: Final = 2**32 - 1
 """The capacity of a share's semaphore."""
 _STATUS_SECONDS: Final = 1.0
-"""The longest wait for the status of such tasks. They may be running again, if their results were lost."""
+"""The longest wait for the status of the tasks of a done share. They may be running again, if their results were
+lost."""
 _RETAIN_SECONDS: Final = 10.0
 """The longest wait of :func:`retain` for pending tasks, and again for the copies."""
 

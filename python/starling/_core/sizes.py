@@ -1,4 +1,7 @@
-"""Sizes, given as strings like `"4 GB"`."""
+"""Parses sizes that are given as strings like `"4 GB"`.
+
+The parser is Starling's own, so that the client works without Dask.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Recognizes the failure of a computation whose source has given other rows, after the client received a result."""
+"""Recognizes a computation that has failed because its source gave different rows when it was read again.
+
+If the client has already received results from the earlier rows, the cluster cannot recover by itself. But the client
+can discard those results and restart the computation.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The client's record of a task: its status, its failure, and the fetches of its result."""
+"""The client's record of a task: its status, its failure, and the fetches of its result.
+
+All futures of a task share one `Task` object. When that object is garbage-collected, it tells the cluster to release
+the result.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +39,10 @@ _UNCUT_IS_LOST: Final = (
 
 
 class RaisedFailure(NamedTuple):
-    """A failure whose exception has been built, for the graph of its task. It does not keep the exception alive."""
+    """A failure whose exception has been built, kept for the task's graph. It does not keep the exception alive."""
 
     key: Any
-    """That of the task or step that has failed first, if it is known."""
+    """The key of the task or step that failed first, if it is known."""
     has_killed_process: bool
     error_id: int
     note: str | None
@@ -59,7 +63,7 @@ class Failure:
         self.task: weakref.ref[Task] | None = None
         """Set if a function has raised, has timed out, or has killed its process."""
         self.load_uncut: Callable[[], bytes | None] | None = None
-        """Set if `pickled` is cut. It waits for the rest: see `large_errors.py`."""
+        """Set if `pickled` is truncated. Waits for the full error: see `large_errors.py`."""
 
     @classmethod
     def of(cls, body: bytes) -> Failure:
@@ -77,11 +81,14 @@ class Failure:
 
     @property
     def cause_key(self) -> Any:
-        """That of the task or step that has failed first, if it is known."""
+        """The key of the task or step that failed first, if it is known."""
         return error_format.key_of(self.pickled) if self.key is None else self.key
 
     def exception(self, is_seen: bool = True) -> BaseException:
-        """A new exception object each time, since raising one changes it. If it `is_seen`, `Client.debug` takes it."""
+        """Builds a new exception object each time, since raising an exception changes it.
+
+        With `is_seen`, the failure becomes the one that `Client.debug` takes.
+        """
         uncut = self.load_uncut() if self.load_uncut else None
         error = error_format.unpack(self.reason, self.text, self.pickled, uncut_records=uncut)
         if self.load_uncut and uncut is None:
@@ -106,7 +113,7 @@ class Failure:
 def add_call_note(
     error: BaseException, key: Any, worker: str, task: Task | None = None, call: KeptCall | None = None
 ) -> None:
-    """Names the arguments of the call with this key, which is given, or whose failure the task has."""
+    """Adds a note with the arguments of the failed call: `call`, or else the one found from `task` and `key`."""
     # The notes of an exception that leaves a task reach the dashboard.
     if key is None or task_context.current_slot() is not None:
         return
@@ -161,15 +168,15 @@ class Task:
 
     def __init__(self, session: Session, number: int, key: Any) -> None:
         self.computations: tuple[LiveComputation, ...] = ()
-        """While it is pending: those that have returned a future of it."""
+        """The computations that have returned a future of this task. Cleared once the task is done."""
         self.origins: tuple[origin_notes.Origins, ...] = ()
-        """Until it has finished: describe the tasks of the graphs whose failures it would get."""
+        """Describes the graphs whose failures this task would inherit. Cleared once the task has finished."""
         self.call: KeptCall | None = None
-        """Until it has finished: the arguments of `submit` or `map` that the note on its failure may name."""
+        """The arguments of `submit` or `map` that a note on a failure may show. Cleared once the task has finished."""
         self.is_stored = False
         """True for a value that the client has sent, and that the cluster cannot compute again."""
         self.stored_inputs: Sequence[Task] = ()
-        """Those inputs of its call that are such values, for `Client.debug`. See `seen_failures.keep_inputs`."""
+        """The call's inputs that have `is_stored`, kept for `Client.debug`. See `seen_failures.keep_inputs`."""
         self._session = session
         self.number = number
         """The number under which the cluster knows the task."""
@@ -179,7 +186,8 @@ class Task:
         self.is_named = False
         """True if the user chose the key, so that it does not identify the value."""
         self.owner: int | None = None
-        """The thread of the call that has submitted it, until that returns or another finds it. See `scopes.py`."""
+        """The id of the thread whose scope owns the task. Cleared when the scope ends normally, or when another thread
+        finds the task. See `scopes.py`."""
         self.status = PENDING
         self.failure: Failure | None = None
         self.code: Task | None = None
@@ -263,7 +271,7 @@ class Task:
                 return Fetch(None, self.failure)
             if self._fetches is None:
                 self._fetches = deque()
-            # In this order, Ctrl-C leaves no fetch that never gets an answer, and that would take the next one's.
+            # In this order, Ctrl-C cannot leave a fetch without a request, which would take the next fetch's response.
             self._session._connection.put(wire.FETCH, self.number)
             self._fetches.append(fetch)
         self._session._connection.wake()
@@ -282,7 +290,7 @@ class Task:
     def _set_done(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
         """Records the final state, with the session's lock held. Returns the callbacks to run after unlocking."""
         callbacks, self._callbacks = self._callbacks or (), None
-        # Whoever sees the new status must also see that its computation has ended.
+        # Notify the computations first, so that a thread that sees the new status also sees that they have ended.
         for computation in self.computations:
             computation.note_settled(self.serial, status, failure)
         self.computations = ()
@@ -299,7 +307,7 @@ class Task:
 
 
 class Released(Task):
-    """What a future holds after releasing its task."""
+    """The stand-in that a future holds after releasing its task."""
 
     __slots__ = ()
 

@@ -1,4 +1,7 @@
-"""The slot, worker and running tasks of this process. Worker code registers them here for client code to read.
+"""The slot, worker and running tasks of this process.
+
+Client code must know whether it runs inside a task, but cannot import the worker's layer. So worker code registers that
+state here.
 
 A slot is a process or thread that runs one task at a time for a worker.
 """
@@ -21,7 +24,7 @@ OBSERVE_VARIABLE: Final = "STARLING_OBSERVE_FILES"
 TOOLS_VARIABLE: Final = "STARLING_TOOLS"
 """Set for the workers of a local cluster whose program runs under coverage.py or debugpy. See `_tools`."""
 after_each_task: Final[list[Callable[[], None]]] = []
-"""What such a tool needs to have called."""
+"""The callbacks that coverage.py or debugpy needs after each task."""
 functions_by_thread: Final[dict[int, Callable[..., Any]]] = {}
 """The function of each running task."""
 client_threads: Final[set[int]] = set()
@@ -29,7 +32,7 @@ client_threads: Final[set[int]] = set()
 paused_threads: Final[set[int]] = set()
 """The threads whose tasks wait for an object store, or for their turn to compute."""
 requesting_thread: Final[contextvars.ContextVar[int | None]] = contextvars.ContextVar("requesting_thread", default=None)
-"""Within a request of a known reader or writer, on whichever thread: the thread of its task."""
+"""The thread of the task that has made the current request of a known reader or writer, on whichever thread it runs."""
 on_behalf_of: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("on_behalf_of")
 """In a thread that waits on behalf of a task: the thread of that task."""
 process_slot: Slot | None = None
@@ -51,7 +54,7 @@ def note_client_use() -> None:
 
 @contextlib.contextmanager
 def ignoring_client_use() -> Iterator[None]:
-    """For code that only asks whether there is a client."""
+    """Keeps the block from counting as a use of the client, for code that only asks whether there is a client."""
     has_used = (thread := main_thread.task_thread()) in client_threads
     try:
         yield

@@ -1,4 +1,7 @@
-"""Validates task options, and encodes them for the cluster."""
+"""Validates task options such as `workers`, `resources` and `retries`, and encodes them for the cluster.
+
+Checking them in the client lets a wrong option raise an error at the call that has passed it.
+"""
 
 from __future__ import annotations
 

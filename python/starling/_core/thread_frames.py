@@ -1,4 +1,7 @@
-"""Looks at the stacks of other threads without the risk of a deadlock."""
+"""Reads the stacks of other threads.
+
+`sys._current_frames` can deadlock if the garbage collector runs during the call, so this wrapper pauses the collector.
+"""
 
 from __future__ import annotations
 
