@@ -25,7 +25,7 @@ STRICT_VARIABLE: Final = "STARLING_STRICT_OPTIMIZATIONS"
 """If it is 1, each failure is raised, and graphs are validated. Unlike a filter of warnings, that also fails the tasks
 of local workers."""
 DELIBERATE: Final = (FutureCancelledError, OptimizationWarning, StarlingError)
-"""These are raised on purpose: a refusal, a journal's check, a lost cluster, or a warning that counts as an error."""
+"""The errors that are raised on purpose: a refusal, a journal's check, a lost cluster, or a warning turned error."""
 _CAUSE_CHARACTERS_MAX: Final = 500
 
 send_to_clients: Callable[[str, str], bool] | None = None
@@ -38,7 +38,7 @@ _reported: Final[set[str]] = set()
 
 
 class Failure(NamedTuple):
-    """It has only text, since the frames of a traceback would keep a graph and its futures alive."""
+    """A failed optimization, as text only, since the frames of a traceback would keep a graph and its futures alive."""
 
     optimization: str
     error_class: str

@@ -110,7 +110,7 @@ def mark_partitions(graph: TaskGraph, target: TargetCluster) -> None:
 
 
 LOWERING_PASSES: Final[tuple[LoweringPass, ...]] = (feed_reads, narrow_reads, hash_directly, take_shortcuts)
-"""They follow `LAZY_LOWERING`, and precede the fingerprints of a journal. All are optional."""
+"""The passes that follow `LAZY_LOWERING`, and precede the fingerprints of a journal. All are optional."""
 GRAPH_PASSES: Final = (
     Pass(look_up_futures),
     Pass(cull_tasks),

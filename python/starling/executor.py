@@ -96,7 +96,7 @@ class ClientExecutor(concurrent.futures.Executor):
 
 
 class _ExecutorFuture(concurrent.futures.Future[Any]):
-    """Its failure counts for `Client.debug` when the program asks for it, and not when it arrives."""
+    """A future whose failure counts for `Client.debug` when the program asks for it, and not when it arrives."""
 
     failure: SeenFailure | None = None
 

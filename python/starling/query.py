@@ -166,7 +166,10 @@ class Query:
         run_computation(self._client._session, "sql", self._send)
 
     def _send(self) -> None:
-        """This may wait for the cluster, so it must not hold the lock, which the reader thread takes."""
+        """Sends the query.
+
+        Sending may wait for the cluster, so the caller must not hold the lock, which the reader thread takes.
+        """
         with Scope(self._client._session, is_blocking=True):
             frames = {}
             for name, given in self._frames.items():

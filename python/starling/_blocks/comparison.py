@@ -30,7 +30,10 @@ _RANDOM_PROBES: Final = 4
 
 
 class OriginalCall(NamedTuple):
-    """Its arguments are not lazy. Unless the rule is exact, the comparison may repeat it with other arguments."""
+    """A call of the original function, whose arguments are not lazy.
+
+    Unless the rule is exact, the comparison may repeat the call with other arguments.
+    """
 
     function: Callable[..., object]
     args: Sequence[object]

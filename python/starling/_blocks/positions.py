@@ -62,7 +62,7 @@ def as_index(positions: Positions, origin: int = 0) -> AxisIndex:
 
 
 def compose(outer: Positions, inner: Positions) -> Positions:
-    """Those of `outer` at the ascending `inner`."""
+    """Returns the positions of `outer` at the ascending indices `inner`."""
     if isinstance(inner, range):
         return outer[inner.start : inner.stop : inner.step]
     if isinstance(outer, range):
@@ -100,7 +100,7 @@ def locate(subset: Positions, positions: Positions) -> AxisIndex:
 
 
 def within(positions: Positions, interval: range) -> Positions:
-    """Those that lie in the interval, counted from its start."""
+    """Returns the positions that lie in the interval, counted from its start."""
     inside = positions[bisect.bisect_left(positions, interval.start) : bisect.bisect_left(positions, interval.stop)]
     if isinstance(inside, range):
         return range(inside.start - interval.start, inside.stop - interval.start, inside.step)

@@ -46,9 +46,9 @@ class Call(NamedTuple):
 class Program(NamedTuple):
     calls: tuple[Call, ...]
     results: tuple[int, ...]
-    """Their registers."""
+    """The registers of the results."""
     private_results: tuple[int, ...]
-    """Those among them that only programs take."""
+    """The registers of the results that only other programs take."""
     size_min: int
     """The number of elements from which rules apply."""
     compares: bool

@@ -22,7 +22,7 @@ class _Argument(NamedTuple):
     value: object
     """Keeps its id from being reused."""
     replacement: object
-    """Its future, or the value itself if that is small."""
+    """The future of the value, or the value itself if it is small."""
 
 
 class _SentValue(NamedTuple):

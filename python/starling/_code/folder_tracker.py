@@ -17,7 +17,7 @@ _earlier: Final = contextvars.ContextVar[tuple["FolderTracker", Folder | None] |
 
 
 def working_directory() -> str:
-    """It is empty if the directory has been deleted."""
+    """Returns the working directory, or an empty string if it has been deleted."""
     try:
         return os.getcwd()
     except OSError:

@@ -36,7 +36,7 @@ class FileContent(NamedTuple):
     """Empty if the file exceeds :data:`SOURCE_BYTES_MAX`."""
     nbytes: int
     checksum: int
-    """That of the whole file, regardless of its line endings."""
+    """The checksum of the whole file, regardless of its line endings."""
     read_at: float
 
     @classmethod

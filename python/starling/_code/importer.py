@@ -43,8 +43,11 @@ Notify = Callable[[Bundle, str, str], None]
 
 
 class _Namespace:
-    """Its modules refer to it through their loaders. So it outlives its bundles only if something else uses these
-    modules, such as a library's registry, and then they are not imported a second time."""
+    """A set of sent sources, and the modules that were imported from them.
+
+    The modules refer to the namespace through their loaders. So the namespace outlives its bundles only if something
+    else uses these modules, such as a library's registry, and then they are not imported a second time.
+    """
 
     def __init__(self) -> None:
         self.sources: dict[str, Source] = {}

@@ -96,7 +96,7 @@ class ImportSnapshot:
 
 
 snapshot: ImportSnapshot | None = None
-"""That of the server, if this process is a fork."""
+"""The fork server's snapshot, if this process is a fork."""
 is_outdated = False
 """True once a setup call has found this fork outdated."""
 

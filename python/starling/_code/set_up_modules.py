@@ -34,7 +34,7 @@ class SetUp:
         return {name: module for name in self.sources if (module := self.namespace.get(name)) is not None}
 
     def modules_for(self, sources: Mapping[str, Source]) -> dict[str, Any]:
-        """Those of the modules that a bundle with these sources can use."""
+        """Returns the set-up modules that a bundle with these sources can use."""
         outdated = {name for name, source in self.sources.items() if sources.get(name, source) != source}
         modules = self.modules
         usable = (modules.keys() & sources.keys()) - outdated

@@ -90,7 +90,7 @@ class _Digester:
         self._enclosing: set[int] = set()
 
     def attributes_of(self, value: Any) -> dict[str, Any]:
-        """Those of a class or an instance of the user."""
+        """Returns the attributes of one of the user's classes or instances, and nothing for other values."""
         return variable_states.plain_attributes(value) if self._is_users(value) else {}
 
     def digest(self, value: Any, has_attributes: bool = True) -> str:

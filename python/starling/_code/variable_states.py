@@ -243,14 +243,14 @@ def _has_plain_attributes(cls: type) -> bool:
 
 
 def _attributes_of(value: Any, includes_classes: bool) -> dict[str, Any]:
-    """Those of an instance or a class of the user."""
+    """Returns the attributes of one of the user's instances or classes, and nothing for other values."""
     if issubclass(type(value), type):
         return plain_attributes(value) if includes_classes and _has_plain_attributes(value) else {}
     return plain_attributes(value) if _has_plain_attributes(type(value)) else {}
 
 
 def plain_attributes(value: Any) -> dict[str, Any]:
-    """Those of an instance or a class, without what `cached_property` and `enum` fill in on demand."""
+    """Returns the attributes of an instance or a class, without those that `cached_property` and `enum` fill in."""
     cls = type(value)
     if issubclass(cls, type):
         attributes = dict(vars(value))

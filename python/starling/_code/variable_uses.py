@@ -23,7 +23,7 @@ _DEPTH_MAX: Final = 5
 _ACCESS: Final = re.compile(r"([^.\[]*)(.*)", re.DOTALL)
 _METHOD_TYPES: Final = (types.FunctionType, property, classmethod, staticmethod, functools.cached_property)
 _PLAIN_BASE_MODULES: Final = ("abc", "builtins", "typing")
-"""Their classes call no ordinary method of a subclass."""
+"""The modules whose base classes call no ordinary method of a subclass."""
 _LIBRARY_MUTATORS: Final = frozenset(
     "heapify heappop heappush heappushpop heapreplace insort insort_left insort_right".split()  # noqa: SIM905
 )
@@ -38,7 +38,7 @@ class VariableUses:
         self.written: set[str] = set()
         """The names of the globals and attributes that the call may assign, or change in place."""
         self.computed: set[str] = set()
-        """Those of `written` whose values the call computes. See `NameUses.computed`."""
+        """The names in `written` whose values the call computes. See `NameUses.computed`."""
         self._reads: set[tuple[str, str]] = set()
         self._attributes: set[str] = set()
         # The modules that the code has as objects.

@@ -36,9 +36,9 @@ class Choice(NamedTuple):
     sent: frozenset[str]
     """The modules that the bundle provides."""
     equal: frozenset[str]
-    """Those that the worker imports from its own files, which have the client's source."""
+    """The modules that the worker imports from its own files, which have the same source as the client's."""
     uploaded: frozenset[str]
-    """Those in whose place it imports an upload with another source."""
+    """The modules for which the worker imports an uploaded file with a different source."""
 
 
 class WorkerCopies:

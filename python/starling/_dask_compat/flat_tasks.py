@@ -20,7 +20,7 @@ EXECUTE_SUBGRAPH: Final[Any] = getattr(_task_spec, "_execute_subgraph", object()
 _NODE_CLASSES: Final = (GraphNode, TaskRef)
 _INDEX_CLASSES: Final = (tuple, int, slice)
 _SINGLE_CALL_ARGUMENTS_MAX: Final = 6
-"""It bounds the number of cached structures."""
+"""The limit on arguments bounds the number of cached structures."""
 
 
 class OperandKind(enum.IntEnum):

@@ -97,7 +97,7 @@ class CsvRead(NamedTuple):
     has_all_blocks: bool
     """False if partitions may have been selected."""
     function: Callable[..., pd.DataFrame]
-    """It takes a block's arguments and the keyword `columns`, and returns the partition."""
+    """Takes a block's arguments and the keyword `columns`, and returns the partition."""
 
 
 def is_csv_function(function: Any) -> bool:

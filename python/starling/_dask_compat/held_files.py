@@ -36,7 +36,7 @@ _RECEIVED: Final = "_starling_received"
 """The attribute of a manager that a worker has unpickled. It has the identity of the file, or `None`."""
 _ID_TAG: Final = "starling.file"
 _ID_POSITION: Final = 5
-"""That of the id in the state of a manager."""
+"""The index of the id in the state of a file manager."""
 _SHARED_ID: Final = "shared"
 """In later releases of xarray, all managers of an HDF5 file have this id. Otherwise each `open_dataset` has its own."""
 

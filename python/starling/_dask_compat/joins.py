@@ -28,7 +28,7 @@ class Reads(enum.IntEnum):
 class Writes(enum.IntEnum):
     NOTHING = 0
     FILES = 1
-    """Those of a frame or a bag, which their graph does not read."""
+    """The files of a DataFrame or a bag, which the same graph does not read."""
     IN_PLACE = 2
     """An array, which any function may read."""
 
@@ -64,11 +64,11 @@ class Join(enum.Enum):
     AS_DASK = enum.auto()
     """Dask's optimizer joins them on any scheduler."""
     CHAIN = enum.auto()
-    """They belong to one block or partition, and each has inputs of its own."""
+    """The steps belong to one block or partition, and each has inputs of its own."""
     BRANCHES = enum.auto()
     """The same, but the earlier steps belong to several blocks."""
     REGION = enum.auto()
-    """They belong to any blocks, and share arrays."""
+    """The steps belong to any blocks, and share arrays."""
     BATCH = enum.auto()
     """The same, for steps that are so quick that running them in turn costs no time."""
     PICK = enum.auto()
@@ -94,7 +94,7 @@ _MAY_END_IN_WRITE: Final = (Join.CHAIN, Join.BRANCHES)
 
 
 class Verdict(NamedTuple):
-    """It is true if the steps may be joined."""
+    """The answer of `may_join`, which is true if the steps may be joined."""
 
     reason: str | None
     """Why they may not."""

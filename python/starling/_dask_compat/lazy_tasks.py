@@ -23,7 +23,7 @@ from starling._dask_compat.flat_tasks import FlatTask, Pattern, flatten_task
 _IMMUTABLE_ARGUMENTS: Final = frozenset(("ArrayBlockIdDep", "ArrayChunkShapeDep", "ArraySliceDep", "BlockIndex"))
 """The subclasses of Dask's `BlockwiseDep` that give each block a tuple of integers or slices."""
 _LITERAL_ARGUMENTS: Final = _IMMUTABLE_ARGUMENTS | {"ArrayValuesDep"}
-"""Those that give no task and no key."""
+"""The subclasses of `BlockwiseDep` that give a block neither a task nor a key."""
 
 
 class LazyTask(GraphNode):  # type: ignore[misc]
@@ -51,7 +51,7 @@ class TaskLayer(Protocol):
 
     @property
     def function(self) -> Any:
-        """That of the expanded tasks."""
+        """The function of the expanded tasks."""
 
     @property
     def pattern(self) -> Pattern | None: ...
@@ -74,7 +74,7 @@ class LayerTask(LazyTask):
         return self.layer.expand(self.key, self._dependencies)
 
     def literals(self) -> list[Any]:
-        """Those of the pattern, with this task's variables."""
+        """Returns the literals of the pattern, with this task's variables filled in."""
         pattern = self.layer.pattern
         assert pattern is not None
         literals = pattern.example.literals.copy()

@@ -26,7 +26,7 @@ _CLASSES: Final = {
     *((f"{PACKAGE}._groupby", name) for name in (*_GROUPINGS, _AGG)),
     (f"{PACKAGE}._merge", "Merge"),
 }
-"""Their `meta` depends only on their arguments, and on the `meta` of their inputs."""
+"""The expression classes whose `meta` depends only on their arguments, and on the `meta` of their inputs."""
 _SCALARS: Final = (type(None), bool, int, float, str)
 _DTYPES: Final = (np.dtype, pd.StringDtype, pd.ArrowDtype, pd.Int64Dtype, pd.Float64Dtype, pd.BooleanDtype)
 """Equal ones are interchangeable, unlike categoricals and time zones."""

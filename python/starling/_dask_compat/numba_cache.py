@@ -113,7 +113,10 @@ def _find_root() -> Path:
 
 
 def _name_entry(numba: Any, kernel: Any, arguments: object) -> str:
-    """It depends on all that affects the code. Raises `OSError` for a generated kernel, which Numba cannot cache."""
+    """Returns the name of a kernel's cache entry, which depends on everything that affects the compiled code.
+
+    Raises `OSError` for a generated kernel, which Numba cannot cache.
+    """
     source = Path(kernel.__code__.co_filename).resolve(strict=True)
     settings = {name: value for name, value in os.environ.items() if name.startswith("NUMBA_")}
     # Only workers have this one, and they share the client's code.

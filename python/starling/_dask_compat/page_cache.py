@@ -22,7 +22,7 @@ _download_locks: Final[weakref.WeakValueDictionary[Hashable, threading.Lock]] = 
 class PageCache:
     def __init__(self, name: str, version: Hashable, size: int, download: Callable[[int, int], bytes]) -> None:
         self.name = name
-        """That of the cache which it replaces, for the pickle of the file."""
+        """The name of the cache that this one replaces, which is needed to pickle the file."""
         self._version = version
         self._size = size
         self._download = download

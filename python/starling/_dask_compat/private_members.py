@@ -61,7 +61,7 @@ def is_any_dask_lock_held() -> bool:
 
 
 def bit_generator_of_sparse() -> Any:
-    """That of `sparse.random`, or `None`. dask.array imports the package if it is installed."""
+    """Returns the bit generator of `sparse.random`, or `None`. dask.array imports `sparse` if it is installed."""
     generator = getattr(sys.modules.get("sparse.numba_backend._utils"), "default_rng", None)
     return getattr(generator, "bit_generator", None)
 

@@ -40,7 +40,7 @@ class RemoteAccess(NamedTuple):
     final_data: object = None
     """The array or frame of a write, unless its task goes on to compute with other values."""
     path: object = None
-    """That of a file. It tells the host of a web server."""
+    """The path of a file, from which the host of a web server is taken."""
 
 
 class Classification(NamedTuple):
@@ -58,7 +58,7 @@ class RemoteFunction(NamedTuple):
     writes_file: bool = False
     """True if an interruption would leave a truncated file."""
     source_position: int | None = None
-    """That of the argument from which it may return a block."""
+    """The position of the argument from which the function may return a block."""
 
     def classify_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Classification:
         """Like `describe`, but a call that cannot be described keeps its slot."""

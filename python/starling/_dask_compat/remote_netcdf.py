@@ -23,7 +23,7 @@ from starling._dask_compat.switches import Switch
 
 _FILES: Final = ("adlfs.AzureBlobFile", "fsspec.HTTPFile", "gcsfs.GCSFile", "s3fs.S3File")
 _DEFAULT_CACHES: Final = ("adaptive", "blockcache", "bytes", "readahead")
-"""Those that these files get from their libraries, or from xarray."""
+"""The caches that these files get from their libraries, or from xarray."""
 _PAGE_CACHE: Final = "starling.PageCache"
 _HAS_FRESH_DETAILS: Final = "_starling_has_fresh_details"
 _URLS_MAX: Final = 4096

@@ -23,7 +23,7 @@ class Repeat(enum.Enum):
     REQUEST = enum.auto()
     """`_worker/stalled_requests` has a hook in its library."""
     TASK = enum.auto()
-    """It is as safe, but Starling does not see its requests."""
+    """The source is equally safe to read twice, but Starling does not see its requests."""
 
 
 _LOCAL_FILES: Final = "fsspec.LocalFileSystem"

@@ -25,7 +25,7 @@ _NO_FILES: Final[frozenset[str]] = frozenset()
 class Block(NamedTuple):
     position: tuple[int, ...]
     chunks: tuple[tuple[int, ...], ...] | None
-    """Those of its array, if they are known."""
+    """The chunks of the block's array, if they are known."""
 
 
 class _Source(NamedTuple):
@@ -56,7 +56,7 @@ class GraphOutline:
         self._chains: dict[Any, tuple[Any, ...]] = {}
         """The keys of the steps of each `ChainTask`."""
         self._subgraphs: dict[Any, tuple[Any, ...]] = {}
-        """Those of each task that Dask has fused."""
+        """The keys of the steps of each task that Dask has fused."""
         self._files: dict[Any, frozenset[str] | None] = {}
         """Only for tasks with files. `None` if there may be others."""
         self._layers: dict[Hashable, _Layer] = {}
@@ -106,7 +106,7 @@ class GraphOutline:
         return {fused_key_of(key, steps): key for key, steps in self._chains.items()}
 
     def _blocks_of(self, key: Any) -> Iterator[tuple[Any, ...]]:
-        """Those of a node's steps, and those that blockwise fusion may have merged into them."""
+        """Yields the blocks of a node's steps, and the blocks that blockwise fusion may have merged into them."""
         steps = (key, *self._chains.get(key, ()), *self._subgraphs.get(key, ()))
         stack = [step for step in steps if type(step) is tuple and step and step[0] in self._layers]
         seen = set(self._inputs[key])
@@ -172,7 +172,7 @@ class _FileFinder:
         self._by_layer: dict[Any, frozenset[str] | None] = {}
 
     def find(self, kind: Hashable, node: Any) -> frozenset[str] | None:
-        """Those that the task reads. `None` if it may have any."""
+        """Returns the files that the task reads, or `None` if it may read any file."""
         if type(node) is not LayerTask or not (node.layer.pattern and node.layer.pattern.are_variables_immutable):
             return self._examine(kind, node)
         if node.layer not in self._by_layer:

@@ -104,7 +104,7 @@ def _derive_killed_worker(dask_class: type[Exception]) -> None:
 
 
 class _Items(list[object]):
-    """Those of an iterator among the arguments."""
+    """The items of an iterator among the arguments."""
 
 
 class _Call:

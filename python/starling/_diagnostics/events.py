@@ -29,7 +29,7 @@ Handler: TypeAlias = Callable[[Event], object]
 _KEYS_TOPIC: Final = "starling.python.keys"
 """An internal topic whose last event says whether any plugin needs task keys."""
 _INTERNAL_PREFIX: Final = "starling.python."
-"""That of all topics that Starling uses itself."""
+"""The prefix of all topics that Starling uses itself."""
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0
 """How long a closing client may spend handling the remaining events."""

@@ -39,7 +39,7 @@ _CSV_FIELDS_MAX: Final = 2**18
 _SIZE_DIVISOR: Final = 8
 """A partition below this fraction of `starling.native-min-size` is read whole."""
 _OTHER_STEPS: Final = ("Partitions", "RepartitionToFewer")
-"""They follow a `head`, or precede it, and like blockwise steps keep no state under their names."""
+"""The steps that follow or precede a `head`, and that, like blockwise steps, keep no state under their names."""
 
 
 class FirstRows(BlockwiseIO):  # type: ignore[misc]

@@ -172,8 +172,11 @@ def narrows_reads() -> bool:
 
 
 def _adjusts_tasks() -> bool:
-    """That also holds with the engine off, so that the setting never changes results. Each wrapper also checks its own
-    target, and calls the original method if that has changed."""
+    """True if Dask's tasks are adjusted.
+
+    That also holds with the engine off, so that the setting never changes results. Each wrapper also checks its own
+    target, and calls the original method if the target has changed.
+    """
     from starling._frames.settings import engine_status
 
     return open_clients.are_open and not engine_status()

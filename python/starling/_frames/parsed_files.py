@@ -11,7 +11,7 @@ from starling._frames.expressions import Expr, is_expr, is_frame_expr, operation
 
 
 def find_parsed_files(roots: list[Expr]) -> ParsedFiles | None:
-    """Those of the call of `read_csv` or `read_parquet` that has the most partitions, and so probably costs most."""
+    """Returns the files of the `read_csv` or `read_parquet` call with the most partitions, which likely costs most."""
     reads = [(expr.npartitions, paths) for expr in _steps(roots) if (paths := _paths_of(expr))]
     if not reads:
         return None

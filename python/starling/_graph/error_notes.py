@@ -84,7 +84,7 @@ def _find_failed_input(session: Session, graph: Graph, task_key: Any) -> Task | 
 
 
 class _GraphOrigins:
-    """It refers to no task, function or future, and so keeps no data alive."""
+    """Describes the failed tasks of a graph. It refers to no task, function or future, and so keeps no data alive."""
 
     def __init__(self, lowered: Lowered, layers: Any) -> None:
         self._outline = GraphOutline(lowered.graph, layers, lowered.expression)

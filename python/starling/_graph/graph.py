@@ -140,7 +140,7 @@ class TaskGraph:
     wide_layers: set[Any] = dataclasses.field(default_factory=set)
     """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
     slow_layers: set[Any] = dataclasses.field(default_factory=set)
-    """Those among them whose tasks have a literal in common that may be slow to load."""
+    """The wide layers whose tasks share a literal that may be slow to load."""
 
     @property
     def releases_early(self) -> bool:

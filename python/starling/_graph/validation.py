@@ -41,7 +41,7 @@ class Validator:
         self._previous_nodes = list(graph.nodes.values())
 
     def _check_old_mapping_is_unchanged(self) -> None:
-        """It may be the caller's, and the fallback after a failed pass returns to it."""
+        """Checks that the previous mapping is unchanged. It may be the caller's, and is used again if a pass fails."""
         expected, found = self._previous_nodes, self._previous.nodes.values()
         if len(found) != len(expected) or any(map(operator.is_not, found, expected)):
             raise InvalidGraphError("the mapping of nodes has changed in place")

@@ -95,8 +95,11 @@ NO_DETAILS: Final = Details()
 
 
 class Bundle:
-    """It is immutable. Its encoding is a header with a hash, which is its `digest`, and then compressed JSON. Any
-    details follow as plain JSON, where `zlib.decompress` does not look."""
+    """An immutable bundle.
+
+    The encoding is a header with a hash, which is the bundle's `digest`, and then compressed JSON. Any details follow
+    as plain JSON, which `zlib.decompress` ignores.
+    """
 
     def __init__(
         self, sender: str, sources: Mapping[str, Source], environment: Environment | None, details: Details = NO_DETAILS

@@ -332,7 +332,7 @@ _function_cache: dict[bytes, Callable[..., Any]] = {}
 _last_function: tuple[bytes, Callable[..., Any]] | None = None
 """The most recently used cache entry."""
 after_forgetting: Final[list[Callable[[], None]]] = []
-"""These clear other caches of unpickled objects."""
+"""The callbacks that clear other caches of unpickled objects."""
 
 
 def forget_functions() -> None:

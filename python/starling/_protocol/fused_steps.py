@@ -136,9 +136,9 @@ class WiredStep(NamedTuple):
     sources: Sequence[int]
     """The numbers of its inputs."""
     isolated: Sequence[int]
-    """Those that it may change, and that another step has made or takes too."""
+    """The inputs that the step may change, and that another step has made or takes too."""
     released: Sequence[int]
-    """Those that no later step takes."""
+    """The inputs that no later step takes."""
     key: Any
     """The key of the task that its function sees. `None` if no function asks."""
     reads_source: bool = False

@@ -14,7 +14,7 @@ from starling._protocol.read_only import ReadOnly
 _LIBRARIES: Final = frozenset({*sys.stdlib_module_names, "numpy", "pandas", "pyarrow"}) - {"__main__"}
 LOAD_HOOKS: Final = ("__setstate__", "__reduce__", "__reduce_ex__")
 _QUICK_PACKAGES: Final = frozenset({"starling", "dask", "toolz", "cytoolz", "fsspec", "xarray", "zarr"})
-"""Their objects are in many graphs, and are quick to load."""
+"""The packages whose objects are in many graphs, and are quick to load."""
 SHARED_CALLS_MIN: Final = 8
 """The number of calls from which a value that may be slow to load is sent once."""
 SHARED_BYTES_MIN: Final = 64 * 1024

@@ -31,7 +31,8 @@ class Router(Protocol):
 
 router: Router | None = None
 task_variables: Final[list[contextvars.ContextVar[Any]]] = [bundle_format.running]
-"""They follow a task to the main thread, and have defaults. All others belong to the main thread."""
+"""The context variables that follow a task to the main thread. They have defaults. All other variables belong to the
+main thread."""
 
 
 def task_thread() -> int:

@@ -65,7 +65,7 @@ class FlaggedOptions(bytes):
 
     suffix: bytes
     keeps_slot: bool
-    """It becomes an option in the trailer only, where earlier releases ignore it."""
+    """Whether the task keeps its slot. This option is encoded only in the trailer, where earlier releases ignore it."""
 
     def __new__(
         cls, encoded: bytes, label: str, counts_steps: bool, is_speculative: bool | None, keeps_slot: bool = False

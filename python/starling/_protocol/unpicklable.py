@@ -16,7 +16,7 @@ _ITEMS_MAX: Final = 10_000
 
 
 class CallAsTask(NamedTuple):
-    """It has the attributes of Dask's tasks."""
+    """A call with the same attributes as one of Dask's tasks."""
 
     func: Any
     args: Sequence[Any]

@@ -26,7 +26,7 @@ _FLUSH_AFTER_SECONDS: Final = 0.002
 _SYNC_AFTER_SECONDS: Final = 0.05
 """The outputs of a task that took so long are synced before it is recorded."""
 _NEVER: Final = int(Priority.NEVER)
-"""This is used for each task, and looking up a member of an enum is slow."""
+"""A plain integer, since the value is used for each task, and looking up a member of an enum is slow."""
 _seen_modules: Final[set[str]] = set()
 _module_count = 0
 """The size of `sys.modules` when `_note_native_packages` last ran."""

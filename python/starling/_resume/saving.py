@@ -67,7 +67,7 @@ _STREAMS_MAX: Final = 16
 _KEY_TOKEN: Final = re.compile(r"[-_]?(?:[0-9a-f]{8}-[0-9a-f-]{27}|[0-9a-f]{32}).*")
 """Matches the end of a key, from its UUID or hash on."""
 _ALWAYS: Final = int(Priority.ALWAYS)
-"""This is used for each task, and looking up a member of an enum is slow."""
+"""A plain integer, since the value is used for each task, and looking up a member of an enum is slow."""
 
 
 class _Stream:

@@ -115,7 +115,7 @@ class StoredRows(list[Future]):
         self.null_columns = None if indices is None else {schema.names[index] for index in json.loads(indices)}
         """The columns with a NULL, if the engine has reported them."""
         self.notes = Notes([], Skipped())
-        """Those of the query that has made the partitions."""
+        """The notes of the query that has made the partitions."""
 
 
 TemporaryTable: TypeAlias = "list[str] | Table | Partitions | ParquetFiles | CsvFiles"

@@ -182,7 +182,7 @@ def _columns_widened_by_nulls(client: Client, rows: StoredRows) -> set[str]:
 
 
 def _columns_with_large_integers(client: Client, rows: StoredRows, names: list[str]) -> list[str]:
-    """Those of the named columns that have an integer, in any partition, which a float may not represent."""
+    """Returns the named columns that have an integer, in any partition, which a float may not represent."""
     wide = [name for name in names if is_wide_integer(rows.schema.field(name).type)]
     if not wide:
         return []

@@ -138,7 +138,7 @@ def _is_file_module(name: object) -> bool:
 
 
 def _instructions(code: types.CodeType) -> Iterator[dis.Instruction]:
-    """Those of nested functions and comprehensions too."""
+    """Yields the instructions of the code, including those of nested functions and comprehensions."""
     yield from dis.get_instructions(code)
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):

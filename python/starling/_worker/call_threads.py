@@ -19,7 +19,7 @@ _RESERVED_CALLS: Final = 256
 
 _Work: TypeAlias = ReceivedCall | Callable[[], None]
 _Inbox: TypeAlias = "queue.SimpleQueue[_Work | None]"
-"""It has at most one call. `None` ends the main thread."""
+"""A thread's queue, which holds at most one call. `None` ends the main thread."""
 
 
 class CallThreads:

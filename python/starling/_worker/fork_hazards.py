@@ -19,7 +19,7 @@ _FORK_SAFE_THREAD: Final = "jemalloc_bg_thd"
 """PyArrow's allocator starts it, and handles forks."""
 _STATELESS_FILES: Final = ("/dev/null", "/dev/random", "/dev/urandom")
 _NATIVE_GENERATORS: Final = ("torch",)
-"""These packages seed a generator when they are imported, which is no object of Python."""
+"""The packages that, when imported, seed a random generator that is not a Python object."""
 
 
 class ForkHazards:

@@ -34,7 +34,7 @@ _WAIT_SECONDS_MAX: Final = 60.0
 """The other task may be waiting for this one, by means that Starling does not see."""
 
 program_id: str | None = None
-"""That of the program whose local cluster has started this process."""
+"""The id of the program whose local cluster has started this process."""
 is_used = False
 """True once a call has carried a directory. Until then, a task without a bundle needs nothing here."""
 blocked_threads: Final[set[int]] = set()

@@ -43,7 +43,7 @@ NO_FILES: Final = math.inf
 
 _Function = Callable[..., Any]
 _PASSING_PACKAGES: Final = ("os", "pathlib", "shutil", "starling")
-"""Their functions only pass a `FileExistsError` on."""
+"""The packages whose functions only pass a `FileExistsError` on."""
 _HANDLER_NAMES: Final = frozenset({"EEXIST", "FileExistsError", "IOError", "OSError"})
 _FILES_OF_PROCESS_MAX: Final = 10_000
 _KERNEL_FOLDERS: Final = ("/proc/", "/sys/")

@@ -26,7 +26,7 @@ class Encoding(NamedTuple):
     """With the stored byte order."""
     filters: tuple[Filter, ...] = ()
     axes: tuple[int, ...] | None = None
-    """Their stored order, if the chunks are transposed."""
+    """The order in which the axes are stored, if the chunks are transposed."""
     pads_edges: bool = True
     """False if a chunk's bytes end where the array does."""
 

@@ -31,7 +31,7 @@ class Filter(NamedTuple):
     name: str
     """As in numcodecs."""
     codec: Any = None
-    """That of numcodecs. HDF5's filters have none."""
+    """The codec object of numcodecs. HDF5's filters have none."""
     element_size: int = 1
     """For a shuffle."""
 

@@ -54,7 +54,7 @@ class _Chunk(NamedTuple):
     nbytes: int
     byte_range: ByteRange | None = None
     group: GateGroup | None = None
-    """That of its block. `None` if Dask would request it alone."""
+    """The group of the chunk's block. `None` if Dask would request the chunk alone."""
 
     @property
     def identity(self) -> tuple[int, str, ByteRange | None]:

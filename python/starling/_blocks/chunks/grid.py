@@ -17,7 +17,7 @@ from starling._blocks.positions import EVERYTHING, AxisIndex, Part, Positions
 
 class Piece(NamedTuple):
     position: tuple[int, ...]
-    """That of the chunk in the grid."""
+    """The position of the chunk in the grid."""
     in_chunk: tuple[AxisIndex, ...]
     in_box: tuple[slice, ...]
 

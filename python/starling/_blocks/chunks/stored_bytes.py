@@ -15,12 +15,12 @@ from starling._blocks.chunks.grid import Piece
 from starling._blocks.decline import Declined, require
 
 Bytes: TypeAlias = NDArray[np.uint8]
-"""It is contiguous, and has one axis."""
+"""A contiguous, one-dimensional array of bytes."""
 Stored: TypeAlias = "InFile | InMemory"
 
 DAMAGED: Final = "a chunk is damaged, or has an unexpected size"
 _GAP_BYTES_MAX: Final = 128 * 1024
-"""It takes less time to transfer so many bytes between two chunks than to make another request."""
+"""Transferring this many bytes between two chunks takes less time than making another request."""
 _REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
 """Beyond this, concurrent requests are faster than a merged one."""
 

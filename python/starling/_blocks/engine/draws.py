@@ -17,7 +17,7 @@ _LOW_HALF: Final = 2**64 - 1
 
 
 class Distribution(NamedTuple):
-    """That of `offset + scale * x`, for a standard variate `x`."""
+    """The distribution of `offset + scale * x`, for a standard variate `x`."""
 
     is_normal: bool
     offset: float = 0.0

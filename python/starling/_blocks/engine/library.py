@@ -33,7 +33,7 @@ def require_kernels() -> None:
 
 
 def load() -> ctypes.CDLL:
-    """Its functions release the GIL."""
+    """Returns the library of kernels, whose functions release the GIL."""
     if (library := _open(kernel_library.find_descriptor())) is None:
         raise Declined("this process has no kernels")
     return library
@@ -76,7 +76,7 @@ class Loop(NamedTuple):
     """A ufunc for certain types."""
 
     addresses: tuple[int, ...]
-    """Those of the function, its context, and its auxiliary data."""
+    """The addresses of the function, its context, and its auxiliary data."""
     name: str | None
     """The name in warnings of floating-point errors. `None` if NumPy reports none."""
     capsule: object

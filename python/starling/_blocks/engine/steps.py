@@ -42,8 +42,10 @@ _COSTS: Final = dict.fromkeys(("divide", "sqrt", "reciprocal"), 3) | dict.fromke
 )
 _OTHER_COST: Final = 16
 _SLOW_FOR_CONSTANTS: Final = ("maximum", "minimum")
-"""Their loops gather an operand whose stride is 0, which takes ten times as long as to read it from a tile. Those of
-`fmax` and `fmin` would then choose another sign of zero."""
+"""The ufuncs whose loops gather an operand with a stride of 0, which takes ten times as long as reading it from a tile.
+
+`fmax` and `fmin` are left out, since their loops would choose another sign of zero with a tile.
+"""
 _CACHED_ELEMENTS_MAX: Final = 128 * 1024
 _UNKNOWN_DTYPE: Final = "the dtype is not one of real numbers or booleans"
 _FORMS_MAX: Final = 2048

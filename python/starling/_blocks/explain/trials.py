@@ -133,7 +133,7 @@ def _undecided(function: Original, reason: str) -> _Trial:
 
 
 class _DryDispatcher(Dispatcher):
-    """It calls only those originals that just compute, to learn the form of their results."""
+    """A dispatcher for dry runs. It calls only the originals that just compute, to learn the form of their results."""
 
     def __init__(self, size_min: int, is_in_program: bool, undecided: set[str]) -> None:
         super().__init__(size_min, compares=False)

@@ -38,7 +38,7 @@ def call_exact_rule(function: Original, /, *args: object, **kwargs: object) -> A
 
 
 def pass_extra_kwargs(_: Original, function: Original, names: Sequence[str], /, *args: object, **kwargs: object) -> Any:
-    """This is how `map_blocks` passes `block_id`."""
+    """The rule for the wrapper through which `map_blocks` passes `block_id`."""
     keywords = kwargs | dict(zip(names, args, strict=False))
     return call_exact_rule(function, *args[len(names) :], **keywords)
 

@@ -20,9 +20,9 @@ _METHODS_OF_GENERATOR: Final = ("random", "uniform")
 _PARAMETER_MAX: Final = 1e300
 """No variate overflows below it."""
 _PROBE_SHAPE: Final = (1001,)
-"""It spans several states of the Mersenne Twister, and ends within a pair of normal variates."""
+"""A shape that spans several states of the Mersenne Twister, and ends within a pair of normal variates."""
 _STANDARD_UNIFORM: Final = Distribution(is_normal=False)
-"""Its numbers are exact, so each build of NumPy gives the same."""
+"""The numbers of this distribution are exact, so they are the same in each build of NumPy."""
 _OTHER_GENERATOR: Final = "the generator is neither NumPy's RandomState nor its PCG64"
 _OTHER_DISTRIBUTION: Final = "this generator has no native form of the distribution"
 _of_thread: Final = threading.local()

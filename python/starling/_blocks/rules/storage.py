@@ -36,7 +36,7 @@ class StoreRead(NamedTuple):
     decoders: list[Decoder]
     """xarray's functions of the stored values, in the order of their calls."""
     dtype: DType
-    """That of the stored values."""
+    """The dtype of the stored values."""
 
 
 class Encoded(NamedTuple):

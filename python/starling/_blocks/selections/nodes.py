@@ -93,7 +93,7 @@ class Transposition(NamedTuple):
 
 
 class Reshape(NamedTuple):
-    """It only adds and drops axes of the length 1."""
+    """A reshape that only adds and drops axes of length 1."""
 
     shape: Shape
     operand: Operand
@@ -117,7 +117,7 @@ class Concatenation(NamedTuple):
     function: object
     block_list: BlockList
     intervals: Sequence[Sequence[range]]
-    """Those of the blocks along each axis."""
+    """The intervals of the blocks along each axis."""
 
     def narrow(self, part: Part) -> NewCall:
         """Leaves out the blocks that have none of the part."""

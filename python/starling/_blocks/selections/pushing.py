@@ -75,7 +75,7 @@ class _Demands:
         self.narrowed: dict[int, Part] = {}
         """The registers that get only a part of their array."""
         self.dropped: set[int] = set()
-        """Those of which nothing is needed any more."""
+        """The registers of which no part is needed any more."""
         self._nodes = nodes
         self._size_min = program.size_min
         self._needed_whole = set(program.results)

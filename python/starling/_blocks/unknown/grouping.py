@@ -21,7 +21,7 @@ from starling._graph.graph import Key, layer_of
 _STEPS_MAX: Final = 12
 """On each side of the unknown step."""
 _ROOTS_MAX: Final = 4
-"""Their blocks are in memory together, and their reads wait one after the other."""
+"""The most steps that may start a group. Their blocks are in memory together, and their reads run sequentially."""
 _WIDTH_MIN: Final = 4
 """The branches of a narrower layer stay apart, and run in parallel."""
 _COPIED_BYTES_MAX: Final = 32 * 1024 * 1024

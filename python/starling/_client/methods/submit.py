@@ -385,7 +385,7 @@ class _PickledAhead(NamedTuple):
 
     batches: list[list[bytes]]
     others: deque[call_format.PickledCall]
-    """Those that follow the last plain ones."""
+    """The pickled calls that follow the last batch of plain calls."""
 
 
 def _pickle_ahead(

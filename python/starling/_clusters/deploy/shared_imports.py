@@ -19,11 +19,12 @@ OPTIONAL_VARIABLE: Final = "STARLING_OPTIONAL_IMPORTS"
 _PROPOSAL_VARIABLE: Final = "STARLING_PROPOSED_IMPORTS"
 """Carries :class:`SharedImports` to the launcher on another machine, as JSON. An earlier release ignores it."""
 _FORK_SAFE: Final = ("pandas", "dask.dataframe", "xarray", "scipy.ndimage", "sklearn", "numbagg")
-"""Their imports start no thread and open no file of data."""
+"""The modules whose imports start no thread and open no data file."""
 _USED_BY_XARRAY: Final = ("zarr", "flox.xarray", "flox.dask")
 """xarray imports these only once it opens a store, or groups."""
 _USED_BY_WAITING_CALLS: Final = ("numpy", "pyarrow", "dask.bag", "requests", "httpx", "boto3", "sqlalchemy")
-"""These are safe to fork too. Tasks that wait for a server are the usual reason for a worker with many slots."""
+"""Further modules that are safe to fork. Tasks that wait for a server are the usual reason for a worker with many
+slots."""
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
 _MANY_SLOTS: Final = 8
 """With so many, repeating an import in each process costs more than the wait for it, even if no task needs it."""
@@ -33,9 +34,9 @@ class SharedImports(NamedTuple):
     """The modules that a client proposes to its nodes."""
 
     required: Sequence[str] = ()
-    """Those that the program has imported."""
+    """The modules that the program has imported."""
     optional: Sequence[str] = ()
-    """Those that its tasks may need as well."""
+    """The modules that the program's tasks may need as well."""
 
     @classmethod
     def of_this_program(cls, slots: int = 1) -> SharedImports:

@@ -31,7 +31,7 @@ class BridgeSettings(NamedTuple):
     listeners: dict[str, int]
     """The file descriptor of the local socket for each service of the takeover."""
     secret: str | None
-    """That of the takeover, if an earlier bridge has learned it."""
+    """The secret of the Starling cluster, if an earlier bridge has learned it."""
     imports: SharedImports
 
 

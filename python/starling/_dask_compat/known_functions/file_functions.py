@@ -72,7 +72,7 @@ READERS: Final = register(
 )
 
 PARSE_CSV: Final = KnownFunction("dask:_read_csv", feeds_parser=True)
-"""It takes the bytes that a reader has read."""
+"""The function that parses the bytes that a reader has read."""
 register(PARSE_CSV)
 
 _STORE: Final = "store, to_zarr or to_netcdf"

@@ -18,13 +18,13 @@ from starling._dask_compat.remote_access import RemoteFunction
 class Access(enum.IntEnum):
     """What a function itself does outside of its process. The functions among its arguments have their own records.
 
-    That of a task is the largest of its functions.
+    The access of a task is the largest among its functions.
     """
 
     NONE = 0
     READS = 1
     UNKNOWN = 2
-    """It may do anything. So may each function without a record."""
+    """The function may do anything, like every function without a record."""
     WRITES = 3
 
 
@@ -32,11 +32,11 @@ class Writing(enum.Enum):
     """What a writer does to its target, and so what happens if it runs twice."""
 
     NEW_FILE = enum.auto()
-    """It replaces a whole file, which its graph does not read."""
+    """The writer replaces a whole file, which its graph does not read."""
     IN_PLACE = enum.auto()
-    """It changes a part of an array, which any function of its graph may read."""
+    """The writer changes a part of an array, which any function of its graph may read."""
     APPENDS = enum.auto()
-    """It may add rows to a file or a table. A second run would double them."""
+    """The writer may add rows to a file or a table. A second run would duplicate them."""
 
 
 class Waiting(enum.Enum):
@@ -44,28 +44,28 @@ class Waiting(enum.Enum):
 
     NEVER = enum.auto()
     FOR_STORE = enum.auto()
-    """It leads to its `store_call`, whose hook sends a call that is not known to be safe to the main thread."""
+    """The function leads to its `store_call`, whose hook moves any call not known to be safe to the main thread."""
     WITH_DASKS_ENGINE = enum.auto()
     """The same, for an object whose `engine` is one of Dask's."""
     AS_FIRST_ARGUMENT = enum.auto()
-    """It calls its first argument, whose record decides."""
+    """The function calls its first argument, whose record decides."""
     IN_STEPS = enum.auto()
-    """It runs the steps of a task, and decides for each of their functions."""
+    """The function runs the steps of a task, and decides separately for the function of each step."""
 
 
 class ReaderSource(enum.Enum):
     """Where a reader has what it reads from."""
 
     ARRAY = enum.auto()
-    """Its first argument is an array of any class, and its second an index."""
+    """The reader's first argument is an array of any class, and its second an index."""
     OPEN_FILE = enum.auto()
     """One of its arguments is an `OpenFile` of fsspec."""
     PARQUET_PARTS = enum.auto()
-    """It is an object with a file system, and its argument names parts of Parquet files."""
+    """The reader is an object with a file system, and its argument names parts of Parquet files."""
     ORC_PARTS = enum.auto()
     """The same for ORC files."""
     ARROW_FRAGMENTS = enum.auto()
-    """Its arguments have fragments of an Arrow dataset."""
+    """The reader's arguments contain fragments of an Arrow dataset."""
 
 
 class CallRole(enum.Enum):
@@ -73,20 +73,20 @@ class CallRole(enum.Enum):
 
     OTHER = enum.auto()
     READS_BLOCK = enum.auto()
-    """It takes a source and an index. Tasks that read the same block share one read."""
+    """The call takes a source and an index. Tasks that read the same block share one read."""
     GENERATES_BLOCK = enum.auto()
-    """It draws random numbers, which counts as a read. Its third argument is the seed."""
+    """The call draws random numbers, which counts as a read. Its third argument is the seed."""
     KEEPS_SIZE = enum.auto()
-    """Its result has as many elements as a block."""
+    """The call's result has as many elements as a block."""
     FACTORIZES = enum.auto()
-    """It turns labels into codes. Tasks with the same labels share one call."""
+    """The call turns labels into codes. Tasks with the same labels share one call."""
     COMBINES_PARTIALS = enum.auto()
-    """It may join the tasks of the partial results that it takes."""
+    """The call may be fused with the tasks of the partial results that it takes."""
     CONCATENATES = enum.auto()
     SELECTS = enum.auto()
     """A task that concatenates and then selects may join those of its blocks, so that the selection reaches them."""
     COLLECTS = enum.auto()
-    """It only puts its arguments into a container, or into the final result. Reports leave it out."""
+    """The call only puts its arguments into a container, or into the final result. Reports leave it out."""
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -138,17 +138,17 @@ class Rounding(enum.Enum):
 
     EXACT = enum.auto()
     REDUCTION = enum.auto()
-    """It combines the elements of its first argument in another order. That is a block, or has partial results."""
+    """The rule combines the elements of its first argument, a block or partial results, in a different order."""
     PRODUCT = enum.auto()
-    """It multiplies the elements of a block in another order."""
+    """The rule multiplies the elements of a block in a different order."""
     WEIGHTED_SUM = enum.auto()
-    """It sums the products of its arrays in another order."""
+    """The rule sums the products of its arrays in a different order."""
     HISTOGRAM = enum.auto()
-    """It sums weights, which are its last argument, in another order."""
+    """The rule sums the weights, which are its last argument, in a different order."""
     FORMULA = enum.auto()
-    """It computes a formula of its arrays, whose sums have another order."""
+    """The rule computes a formula of its arrays, whose sums have a different order."""
     FIT = enum.auto()
-    """It solves a problem of least squares, which its arrays state, by another method."""
+    """The rule solves the least-squares problem of its arrays by a different method."""
 
 
 class Check(enum.Enum):
@@ -168,7 +168,7 @@ class Rule:
     helpers: tuple[str, ...] = ()
     """The globals of the original's module that the rule calls or replaces. Without one of them it is off."""
     later_helpers: tuple[str, ...] = ()
-    """Those that only later releases have, for calls that only those make."""
+    """The helpers that only later releases of the library have, for calls that only those releases make."""
     rounding: Rounding = Rounding.EXACT
     reduces_by: Callable[..., Any] | None = None
     """For a reduction: the ufunc that combines two partial results as the function does."""

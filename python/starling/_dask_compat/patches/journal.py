@@ -203,7 +203,7 @@ SCRIPT_QUERIES: Final[dict[str, Patch]] = {
         "duckdb:DuckDBPyRelation.fetchall", siblings=("fetch", "to_", "write_", "df", "arrow", "pl", "show", "execute")
     ),
 }
-"""Their arguments do not show which files they read."""
+"""The patches of query functions whose arguments do not show which files they read."""
 
 
 def _standard(target: str, reason: str, before: Version | None = None) -> Patch:

@@ -23,7 +23,7 @@ class Patch(NamedTuple):
 
     # What the target must look like, and in which releases.
     parameters: str | None = None
-    """Its leading parameters, of which `_` may have any name. Those after `...` may be in any position."""
+    """The target's leading parameters. `_` matches any name, and parameters after `...` may be in any position."""
     since: Version = ()
     """The first release of the library that needs the patch."""
     before: Version | None = None

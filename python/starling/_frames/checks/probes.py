@@ -499,7 +499,7 @@ WRAPPER_PROBES: Final = {
         classes=["RepartitionQuantiles"],
     ),
 }
-"""These pass only if Dask's methods are wrapped by `task_order` and `task_faults`, and the wrappers still work."""
+"""The probes that pass only if `task_order` and `task_faults` have wrapped Dask's methods, and the wrappers work."""
 
 PROBES: Final = _ROW_PROBES | _AGGREGATE_PROBES | _ORDER_PROBES | _FILE_PROBES | WRAPPER_PROBES
 """Keyed by expression class, or by a lower-case name for a behaviour that only some uses of a rule depend on."""

@@ -35,9 +35,9 @@ _PLAIN_TYPES: Final = (
 )
 """The types of arguments that are only data, and cannot bring the user's code into a step."""
 _DTYPE_CLASSES: Final = (bool, int, float, str)
-"""These classes are plain arguments too, as in `astype(int)`."""
+"""The classes that are plain arguments too, as in `astype(int)`."""
 _WORKER_ONLY_PREFIXES: Final = ("Merge", "Join", "Resample", "Explode", "Pivot", "GetDummies", "To", "Fused")
-"""These begin the names of steps that may return far more than their input, write files, or hide other steps."""
+"""The name prefixes of steps that may return far more than their input, write files, or hide other steps."""
 _CONVERSIONS: Final = {"ToFrame", "ToDatetime", "ToNumeric", "ToTimedelta", "ToFrameIndex", "ToSeriesIndex"}
 """The steps whose names begin with `To`, but which write nothing."""
 

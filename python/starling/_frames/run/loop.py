@@ -16,7 +16,7 @@ from starling.errors import ClusterLost, FutureCancelledError
 logger: Final = logging.getLogger("starling.native")
 
 _UNRELATED_TO_DATA: Final = (ReplanReason.NEEDS_OPTIMIZER, ReplanReason.WRITE_DECLINED, ReplanReason.SELF_CHECK)
-"""These say nothing about the data. If the next plan has no queries, the computation counts as declined."""
+"""The reasons that say nothing about the data. If the next plan has no queries, the computation counts as declined."""
 
 
 def run_loop(plan: Plan, execute: Callable[[Plan], FinishedPlan | UseTasks]) -> FinishedPlan | UseTasks:

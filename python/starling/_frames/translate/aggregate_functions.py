@@ -33,9 +33,9 @@ class AggregationScope(enum.Enum):
     """How Dask's tasks aggregate."""
 
     COLUMN = enum.auto()
-    """They reduce each partition to a scalar, and then these scalars."""
+    """The tasks reduce each partition to a scalar, and then reduce these scalars."""
     PARTIAL_GROUPS = enum.auto()
-    """They group each partition, and combine the partial results."""
+    """The tasks group each partition, and combine the partial results."""
     WHOLE_GROUPS = enum.auto()
     """One call of pandas has all rows of a group."""
 

@@ -20,7 +20,7 @@ _PLAIN_INSTRUCTIONS: Final = """RESUME NOP NOT_TAKEN EXTENDED_ARG POP_TOP COPY S
     CONTAINS_OP FORMAT_VALUE FORMAT_SIMPLE BUILD_STRING JUMP_FORWARD JUMP_IF_FALSE_OR_POP JUMP_IF_TRUE_OR_POP
     POP_JUMP_IF_FALSE POP_JUMP_IF_TRUE POP_JUMP_IF_NONE POP_JUMP_IF_NOT_NONE POP_JUMP_FORWARD_IF_FALSE
     POP_JUMP_FORWARD_IF_TRUE POP_JUMP_FORWARD_IF_NONE POP_JUMP_FORWARD_IF_NOT_NONE"""
-"""Those of Python 3.10 to 3.14. None of them stores outside the function's frame."""
+"""The instructions of Python 3.10 to 3.14 that are allowed. None of them stores outside the function's frame."""
 _METHODS: Final = """capitalize casefold center count endswith find index isalnum isalpha isascii isdecimal isdigit
     islower isnumeric isspace istitle isupper join ljust lower lstrip partition removeprefix removesuffix replace rfind
     rindex rjust rpartition rsplit rstrip split splitlines startswith strip swapcase title upper zfill"""

@@ -20,7 +20,7 @@ from starling._resume.dask_io.location import Location
 from starling._resume.observing.callers import is_users_module
 
 _UNOBSERVED_READERS: Final = ("tensorstore", "zarrs", "osgeo", "obstore")
-"""These packages read in native code and have no hooks, so their import counts as a read of every target."""
+"""The packages that read in native code and have no hooks, so that their import counts as a read of every target."""
 _PATCHES: Final = SCRIPT_READS | SCRIPT_QUERIES
 _OWN_MODULES: Final = (
     "starling._resume.dask_io.location",

@@ -13,7 +13,7 @@ from starling._resume.journal.records import digest
 MARSHAL_VERSION: Final = 2
 """The version of `marshal` for all that is hashed. The output of later versions depends on reference counts."""
 _LOCATION_VARIABLES: Final = frozenset(("__file__", "__name__"))
-"""These global variables say where a program is and how it was started, so their values are not hashed."""
+"""The global variables that say where a program is and how it was started. Their values are not hashed."""
 
 
 class InspectedCode(NamedTuple):

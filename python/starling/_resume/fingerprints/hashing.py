@@ -67,7 +67,7 @@ _CLASS_CACHES: Final = frozenset(
 )
 """The attributes of a class that depend on its position or on its past use, and not on what it does."""
 _OPAQUE_PACKAGES: Final = ("numpy", "pandas", "pyarrow")
-"""Their containers are hashed by their pickles, which is much faster than visiting each item."""
+"""The packages whose containers are hashed by their pickles, which is much faster than visiting each item."""
 _OPAQUE_CLASSES: Final = frozenset(("ndarray", "NDFrame", "Index", "Table", "RecordBatch", "Array", "ChunkedArray"))
 _NO_CYCLE: Final = sys.maxsize
 """A depth that is greater than that of any object."""
@@ -428,7 +428,7 @@ _METHODS_BY_BASE_NAME: Final[dict[str, _HashMethod]] = {
     "starling:FutureList": Hasher._hash_future_list,
     "starling:ReadOnly": Hasher._hash_read_only,
 }
-"""These also apply to subclasses. The keys are results of `name_of`, so that no library needs to be imported."""
+"""The methods that also apply to subclasses. The keys are results of `name_of`, so that no library is imported."""
 _METHODS_BY_EXACT_TYPE: Final[dict[type, _HashMethod]] = {
     set: Hasher._hash_set,
     frozenset: Hasher._hash_set,

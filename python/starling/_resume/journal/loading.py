@@ -15,7 +15,7 @@ from starling._resume.journal.records import Extent
 from starling.errors import ResumeError
 
 CLASS_BY_VALUE: Final = b"_make_skeleton_"
-"""These bytes occur in each pickle in which cloudpickle has stored the code of a class."""
+"""The bytes that occur in each pickle in which cloudpickle has stored the code of a class."""
 LOAD_FAILURE: Final = "a saved result can no longer be read"
 """`FailureKind.SAVED_RESULT_LOST` recognizes the error by these words."""
 

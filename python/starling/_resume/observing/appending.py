@@ -25,7 +25,7 @@ class _NativeWrites(NamedTuple):
     """A period in which the task may append without being observed."""
 
     number: int
-    """Its place among the task's appends to the file."""
+    """The index of this period among the task's appends to the file."""
     before: str
     """The file's status at the start."""
     offset: int

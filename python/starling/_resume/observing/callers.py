@@ -22,14 +22,14 @@ _STANDARD_LIBRARY: Final = (f"{os.path.dirname(os.__file__)}/", f"{sysconfig.get
 _QUIET_STANDARD_MODULES: Final = re.compile(
     r"(importlib[./](_bootstrap|metadata)|ctypes/|logging/|(getpass|inspect|linecache|platform|site|sysconfig|zipimport)\b)"
 )
-"""These modules of the standard library look for code, or write logs."""
+"""The modules of the standard library that look for code, or write logs."""
 _QUIET_PACKAGES: Final = re.compile(r"-packages/(importlib_metadata|locket|loguru|partd)/")
 _PARQUET_CLEANUP: Final = f"{_PACKAGE}_shuffle/frames/stale_files.py"
-"""Its tasks are part of a known writer."""
+"""The module whose tasks are part of a known writer."""
 _PARQUET_STAGING: Final = f"{_PACKAGE}_dask_compat/staged_overwrites.py"
-"""Its tasks look at the old table, which is no input of theirs."""
+"""The module whose tasks look at the old table, which does not count as their input."""
 _NUMBA_CACHE: Final = f"{_PACKAGE}_dask_compat/numba_cache.py"
-"""Its files do not affect any result."""
+"""The module whose cache files do not affect any result."""
 _QUIET_OWN_PATHS: Final = ("_code", "_core/error_files.py", "_resume", "_settings", "_worker/host_variables.py")
 _INTERACTIVE_FILE_NAMES: Final = ("<string>", "<stdin>", "<ipython", "<python-input")
 """How the file names of the user's code begin with `python -c`, at a prompt, and in a notebook."""

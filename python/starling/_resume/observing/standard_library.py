@@ -28,7 +28,7 @@ _MACHINE_VARIABLES: Final = re.compile(
     r"|(SLURM|PBS|LSB|SGE|OMPI|PMIX?|_CONDOR|XDG|AWS|AZURE|GOOGLE|KUBERNETES|SSH|PYTEST|STARLING)_.*"
     r"|.*_(PROXY|THREADS|VISIBLE_DEVICES))"
 )
-"""These variables differ between allocations, so they are inputs only where the user's own code reads them."""
+"""The variables that differ between allocations. They count as inputs only where the user's own code reads them."""
 variables_set_by_tasks: Final[set[str]] = set()
 """The environment variables that tasks have set or removed themselves. They are not inputs."""
 

@@ -46,7 +46,7 @@ _PIECE_BYTES_MIN: Final = 32 * 1024
 _RUN_BYTES_MIN: Final = 16 * 1024
 """If the contiguous runs of bytes in a piece are shorter, each read maps nearly all pages of the source."""
 _READS_PER_PAGE_MAX: Final = 16
-"""Such short runs are accepted if the source has at most this many pieces."""
+"""Runs below `_RUN_BYTES_MIN` are accepted if the source has at most this many pieces."""
 
 
 class _BlockView(NamedTuple):

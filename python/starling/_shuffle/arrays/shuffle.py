@@ -43,7 +43,7 @@ pieces at once."""
 _LINEAR_PIECES_PER_BLOCK: Final = 4
 """With up to this many pieces for each source and target, Dask's own graph is small."""
 _LINEAR_EXCESS_MAX: Final = 2
-"""Such a small graph is replaced only if at least half of the pieces that the reads wait for have data."""
+"""A small graph of Dask is replaced only if at least half of the pieces that the reads wait for have data."""
 _PARTS_PER_PIECE_MAX: Final = 32
 """This many empty parts cost about as much as Dask's task for one piece."""
 

@@ -50,7 +50,7 @@ _SHARED_TYPES: Final = frozenset(
     )
 )
 TYPES_WITH_ZONE: Final = (datetime.datetime, datetime.time)
-"""These are as immutable as their `tzinfo`."""
+"""The types that are only as immutable as their `tzinfo`."""
 
 # By package, the names of classes. A name with a plus also stands for the subclasses that this package defines.
 _SHARED_NAMES: Final = {

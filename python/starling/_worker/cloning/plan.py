@@ -35,7 +35,7 @@ class ClonePlan:
     """For each object, what makes its shallow copy, or `None` in place of one that a step builds."""
     steps: list[Step] = dataclasses.field(default_factory=list)
     class_steps: list[Step] = dataclasses.field(default_factory=list)
-    """These reset the attributes of the classes that came with their code."""
+    """The steps that reset the attributes of the classes that were pickled with their code."""
     pieces: set[int] = dataclasses.field(default_factory=set)
     """The numbers of the buffers that the steps use."""
     hash_tables: list[SharedHashTable] = dataclasses.field(default_factory=list)

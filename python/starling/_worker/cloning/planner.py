@@ -47,7 +47,7 @@ def plan_clones(holder: list[Any], pieces: Sequence[Buffer], read_only: Iterable
 
 
 class _Planner:
-    """Its `_add` methods take `is_counted`, which is false within the result of a reducer."""
+    """Plans the copies of one value. The `_add` methods take `is_counted`, which is false within a reducer's result."""
 
     def __init__(self, pieces: Sequence[Buffer], read_only: Iterable[Any], deadline: float) -> None:
         self._plan, self._deadline = ClonePlan(), deadline

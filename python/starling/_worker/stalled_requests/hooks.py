@@ -16,10 +16,10 @@ _Read = Callable[..., Coroutine[Any, Any, object]]
 
 
 class _Target(NamedTuple):
-    """Its first argument is a file system, a store, or a file."""
+    """A coroutine to wrap, whose first argument is a file system, a store, or a file."""
 
     key: str
-    """That of its patch."""
+    """The key of the coroutine's patch."""
     blocking_key: str | None = None
     """For a method of a file: the key of the one that fsspec has derived from it."""
 

@@ -67,7 +67,7 @@ def _protect(holder: list[Any]) -> None:
 
 
 def _count_references(args: Sequence[Any]) -> dict[int, tuple[int, int]]:
-    """Those to each array of numbers and to its base, by the array's id."""
+    """Counts the references to each array of numbers and to its base, by the array's id."""
     counts = {}
     for position in range(len(args)):
         # A variable for the array would count too.

@@ -37,7 +37,7 @@ _TOKEN: Final = re.compile(r"[-_]?[0-9a-f]{8}.*|\d+$")
 
 
 class Cost(NamedTuple):
-    """That of a task, from its first wait on."""
+    """The cost of a task, from its first wait on."""
 
     wait_seconds: float
     compute_seconds: float

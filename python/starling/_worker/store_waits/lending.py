@@ -23,7 +23,10 @@ from starling.errors import FutureCancelledError
 
 @dataclasses.dataclass(eq=False)
 class _Loan:
-    """Its lists are emptied on use: a result is sent without a copy only if nothing else refers to it."""
+    """One call that runs on the main thread for a task.
+
+    The lists are emptied on use, since a result is sent without a copy only if nothing else refers to it.
+    """
 
     thread: int
     calls: list[Callable[[], object]]

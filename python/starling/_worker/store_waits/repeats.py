@@ -39,7 +39,7 @@ class Unit(enum.Enum):
 
 
 class GatedCall:
-    """It has a place at the gate of its host for one attempt at a time."""
+    """A call to a store, which holds a place at the gate of its host for one attempt at a time."""
 
     def __init__(
         self, group: gates.GateGroup, source: object, path: object, unit: Unit, writes: bool, has_parts: bool = False

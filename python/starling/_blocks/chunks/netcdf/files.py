@@ -33,7 +33,7 @@ class OpenFile(NamedTuple):
     version: Hashable
     """Equal only for equal contents."""
     owner: object
-    """It lives for as long as the file is in use."""
+    """An object that lives for as long as the file is in use."""
     file_object: object = None
     """Set unless the content has a descriptor."""
 

@@ -50,5 +50,5 @@ class ZarrArray:
         self._encoding = encoding_of_format_3(codecs, chunks, array.dtype)
 
     def _key(self, position: tuple[int, ...]) -> str:
-        """That of a shard if the array has shards, and otherwise of a chunk."""
+        """Returns the store's key for a shard if the array has shards, and otherwise for a chunk."""
         return f"{self._array.path}/{self._array.metadata.encode_chunk_key(position)}".lstrip("/")

@@ -41,7 +41,7 @@ class ZarrWriter(ZarrArray):
         return pieces
 
     def write(self, index: object, block: Block, lock: Any) -> None:
-        """It declines only before it takes the lock, or writes the first chunk."""
+        """Writes the block. The write is declined only before the lock is taken, or the first chunk is written."""
         pieces = self.check_write(index, block)
         values = passes.force(block)
         for piece in pieces:

@@ -86,7 +86,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         """The last report in each conversation with a worker."""
         self._conversations: set[Any] = set()
         self._ports: dict[str, int] = {}
-        """Those of the `scheduler` and the `dashboard`, since they have first started."""
+        """The ports of the `scheduler` and the `dashboard`, once they have started for the first time."""
         self._reports = self._reports_at_departure = 0
         self._seconds_without_report = 0.0
         self._plugin_added: asyncio.Future[None] | None = None

@@ -148,7 +148,10 @@ def _require_nulls(read: CsvRead) -> list[str]:
 
 
 def _first_rows(path: str, delimiter: str, width: int) -> list[list[str]]:
-    """They show how the file spells its values, so that the engine does not start on what it would refuse at once."""
+    """Returns a sample of the first rows, which shows how the file spells its values.
+
+    With that sample, the engine does not start on a file that it would refuse at once.
+    """
     try:
         with io.TextIOWrapper(_open_text(path), encoding="utf-8", newline="") as file:
             rows = list(filter(None, itertools.islice(csv.reader(file, delimiter=delimiter), 1, _SAMPLE_ROWS)))

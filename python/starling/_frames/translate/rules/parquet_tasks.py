@@ -45,7 +45,7 @@ from starling._protocol.portable_functions import PortableFunction
 from starling._sql.arrow_exchange import as_partition
 
 _READ_OPTIONS: Final = {"dtype_backend", "dataset", "read", "open_file_options"}
-"""These do not change how values are converted to pandas."""
+"""The options that do not change how values are converted to pandas."""
 
 _Calls = Callable[[list[Field]], list[tuple[Any, ...]]]
 

@@ -59,7 +59,7 @@ _ROW_WISE_MEMBERS: Final = {
 }
 _EXAMPLES_MAX: Final = 4
 _TEXT_EXAMPLE: Final = "2000"
-"""It is also a number and a time."""
+"""An example string that can also be parsed as a number and as a time."""
 
 
 class _Call(NamedTuple):

@@ -19,7 +19,7 @@ from starling._frames.translate.rules.aggregates import GROUPINGS
 from starling._frames.translate.translator import Translator
 
 _TESTS: Final = {*map(str.upper, operators.COMPARISONS), "Between", "Isin", "IsNa", "NotNull"}
-"""They give the same result for integers and floats."""
+"""The tests that give the same result for integers and floats."""
 _FILTERS: Final = ("Filter", "Query", "DropnaFrame", "DropnaSeries")
 
 
