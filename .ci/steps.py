@@ -142,6 +142,7 @@ OPTIONAL = [
         locks=CARGO,
         paths=(
             "README.md",
+            "docs/actors.md",
             "docs/getting-started.md",
             "Cargo.toml",
             "starling/Cargo.toml",

@@ -1,4 +1,4 @@
-"""The README and the first steps in Rust."""
+"""The README, the first steps in Rust, and the programs of the guides to actors and entities."""
 
 import shutil
 
@@ -34,7 +34,7 @@ def test_the_web_shop_survives_a_kill(machine, clone):
     assert '["tea"]' in shell.finish().partition("<added>")[2]
 
 
-def test_a_first_program_and_then_its_cluster(machine, clone, in_profile):
+def test_the_first_programs_and_then_their_cluster(machine, clone, in_profile):
     section = RUST_PAGE["A first program"]
     machine.folder = clone.parent
     machine.build(section.inline("cargo new"))
@@ -47,6 +47,14 @@ def test_a_first_program_and_then_its_cluster(machine, clone, in_profile):
     for source in (section.block("rust"), README["In Rust"].block("rust")):
         (project / "src/main.rs").write_text(source)
         assert "328350" in machine.build(in_profile(section.inline("cargo run"))).splitlines()
+
+    section = RUST_PAGE["A first actor"]
+    manifest.write_text(manifest.read_text().replace("[dependencies]\n", f"[dependencies]\n{section.block('toml')}"))
+    for source in (section.block("rust"), read_page("docs/actors.md")[""].block("rust")):
+        (project / "src/main.rs").write_text(source)
+        # The guide's nodes create the default secret, so they must run with the machine's home folder.
+        machine.build(in_profile(section.inline("cargo run")).replace("cargo run", "cargo build"))
+        assert "42" in machine.run(in_profile("target/release/squares")).splitlines()
 
     section = RUST_PAGE["With your own tasks"]
     (project / "src/main.rs").write_text(section.block("rust"))
