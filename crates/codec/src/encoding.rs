@@ -106,11 +106,21 @@ pub fn encode_with_layout<T: Serialize + DeserializeOwned>(
     Ok(bytes)
 }
 
+/// The length from which a string of bytes is worth not being moved again.
+const LARGE_BYTES: usize = 64 * 1024;
+/// The capacity that is reserved behind such a string, so that the fields that follow it usually need no reallocation.
+const SPARE_BYTES: usize = 4 * 1024;
+
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl Extend<u8> for Appender<'_> {
     #[inline]
     fn extend<I: IntoIterator<Item = u8>>(&mut self, bytes: I) {
+        let bytes = bytes.into_iter();
+        let (length, _) = bytes.size_hint();
+        if length >= LARGE_BYTES {
+            self.0.reserve(length + SPARE_BYTES);
+        }
         self.0.extend(bytes);
     }
 }

@@ -23,7 +23,7 @@ use crate::protocol::end_reason::{EndReason, Ended};
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::wire::ActorId;
 use crate::recipient::RemoteRecipient;
-use crate::routing::inline::AnswerFuture;
+use crate::routing::answer::AnswerFuture;
 use crate::routing::pending_start::PendingStartSlot;
 use crate::routing::route::{Address, Purpose, Route, SerializedAddr};
 use crate::routing::sending::DEFAULT_TIMEOUT;

@@ -85,7 +85,7 @@ pub use protocol::end_reason::{EndReason, Ended};
 pub use protocol::message::{MessageDef, RemoteMessage};
 pub use protocol::wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
 pub use recipient::{RecipientRequest, RemoteRecipient};
-pub use routing::inline::AnswerFuture;
+pub use routing::answer::AnswerFuture;
 pub use starling_core::directory::Holder;
 pub use starling_macros::RemoteMessage;
 

@@ -17,7 +17,7 @@ use crate::mailbox::dispatch::EnqueueFn;
 use crate::mailbox::inline::InlineCall;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::message::RemoteMessage;
-use crate::routing::inline::AnswerFuture;
+use crate::routing::answer::AnswerFuture;
 use crate::routing::route::{Address, SerializedAddr};
 use crate::routing::sending::DEFAULT_TIMEOUT;
 

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, Context, Handler, Message};
+use actix::{Actor, Context, Handler, Message, MessageResult};
 use bytes::Bytes;
+use futures::future::try_join_all;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::TaskId;
 use starling_runtime::mesh::{BlockStore, Link, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Role};
@@ -41,6 +43,31 @@ impl Handler<Ping> for Echo {
 
     fn handle(&mut self, Ping(number): Ping, _: &mut Context<Echo>) -> u64 {
         number
+    }
+}
+
+/// Is answered with itself.
+#[derive(Clone, PartialEq, Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "Block")]
+#[remote(Recorder, crate = starling_remote)]
+struct Block {
+    data: Bytes,
+    number: usize,
+}
+
+/// Keeps the blocks that it gets.
+struct Recorder(Arc<Mutex<Vec<Block>>>);
+
+impl Actor for Recorder {
+    type Context = Context<Recorder>;
+}
+
+impl Handler<Block> for Recorder {
+    type Result = MessageResult<Block>;
+
+    fn handle(&mut self, block: Block, _: &mut Context<Recorder>) -> MessageResult<Block> {
+        self.0.lock().push(block.clone());
+        MessageResult(block)
     }
 }
 
@@ -117,7 +144,7 @@ async fn a_message_of_another_version_or_shape_is_refused_by_name() {
     let defined_as = |def| MessageType { def, layout: || &[0], ..MessageType::of::<Ping>() };
     let ask_with = async |def, payload: &[u8]| {
         let target = target();
-        target.ask(&defined_as(def), payload, None).unwrap().await.unwrap()
+        target.ask(&defined_as(def), &mut Vec::from(payload), None).unwrap().await.unwrap()
     };
     let ask = async |def: MessageDef| ask_with(def, &[5]).await;
     assert_eq!(ask(Ping::DEF).await, Ok(Bytes::from_static(&[5])));
@@ -133,7 +160,7 @@ async fn a_message_of_another_version_or_shape_is_refused_by_name() {
     let (target, lost) = (target(), Arc::<LostTells>::default());
     target.report_losses_to(&lost);
     target.window.try_acquire().unwrap().forget();
-    target.tell(&defined_as(MessageDef { name: "no::Such", ..Ping::DEF }), &[5], None).unwrap();
+    target.tell(&defined_as(MessageDef { name: "no::Such", ..Ping::DEF }), &mut vec![5], None).unwrap();
     target.flush(sender_actors.waits()).await;
     assert_eq!(lost.take(), Some((1, unknown)));
 }
@@ -237,4 +264,23 @@ async fn a_link_outlives_its_last_address_and_closes_once_it_is_idle() {
     drop(echo);
     assert!(link.upgrade().is_some_and(|link| Arc::ptr_eq(&link, &actors.peer(mesh.node()))));
     wait_until(|| link.strong_count() == 0 && host_actors.reply_queues().is_empty()).await;
+}
+
+#[actix::test]
+async fn large_and_small_messages_and_answers_arrive_whole_and_in_order() {
+    let (mesh, host_actors) = node(None).await;
+    let (_other, actors) = node(Some(&mesh)).await;
+    let received = Arc::default();
+    host_actors.register("recorder", Recorder(Arc::clone(&received)).start()).await.unwrap();
+    let recorder = actors.lookup::<Recorder>("recorder").await.unwrap();
+    let sizes = [10, 1_000_000, 0, 65_530, 65_540, 200_000, 200_000, 10];
+    let block = |(number, size)| Block { data: (0..size).map(|index| (index % 251) as u8).collect(), number };
+    let blocks: Vec<Block> = sizes.into_iter().enumerate().map(block).collect();
+
+    for block in &blocks {
+        recorder.tell(block.clone()).await.unwrap();
+    }
+    let answers = try_join_all(blocks.iter().map(|block| recorder.send(block.clone()).into_future())).await.unwrap();
+    assert!(answers == blocks);
+    assert!(*received.lock() == [blocks.clone(), blocks].concat());
 }

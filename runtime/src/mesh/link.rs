@@ -123,7 +123,13 @@ pub(crate) struct LinkLimits {
     pub(crate) shares_memory: bool,
 }
 
-type QueuedFrame = (Bytes, OwnedSemaphorePermit);
+/// A frame whose payload is `head` followed by `tail`.
+#[derive(Debug)]
+struct QueuedFrame {
+    head: Bytes,
+    tail: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
 
 /// The sending half. Clones send on the same link, which closes once all are dropped.
 #[derive(Clone, Debug)]
@@ -139,19 +145,29 @@ impl LinkSender {
     /// Queues a frame, and waits while the queue is full. `Ok` does not mean that the frame has arrived. Frames of one
     /// sender are sent in order; concurrent sends from several clones are unordered.
     pub async fn send(&self, frame: Bytes) -> Result<(), LinkError> {
-        let permits = self.permits(&frame)?;
+        self.send_parts(frame, Bytes::new()).await
+    }
+
+    /// As [`send`](LinkSender::send), for one frame that consists of two parts. That spares the copy that would join them.
+    pub async fn send_parts(&self, head: Bytes, tail: Bytes) -> Result<(), LinkError> {
+        let permits = self.permits(head.len() + tail.len())?;
         let permit = self.capacity.clone().acquire_many_owned(permits).await.map_err(|_| LinkError::Closed)?;
-        self.queue.send((frame, permit)).await.map_err(|_| LinkError::Closed)
+        self.queue.send(QueuedFrame { head, tail, _permit: permit }).await.map_err(|_| LinkError::Closed)
     }
 
     /// Queues a frame unless the queue is full.
     pub fn try_send(&self, frame: Bytes) -> Result<(), LinkError> {
-        let permits = self.permits(&frame)?;
+        self.try_send_parts(frame, Bytes::new())
+    }
+
+    /// As [`try_send`](LinkSender::try_send), for one frame that consists of two parts.
+    pub fn try_send_parts(&self, head: Bytes, tail: Bytes) -> Result<(), LinkError> {
+        let permits = self.permits(head.len() + tail.len())?;
         let permit = self.capacity.clone().try_acquire_many_owned(permits).map_err(|error| match error {
             tokio::sync::TryAcquireError::Closed => LinkError::Closed,
             tokio::sync::TryAcquireError::NoPermits => LinkError::Full,
         })?;
-        self.queue.try_send((frame, permit)).map_err(|error| match error {
+        self.queue.try_send(QueuedFrame { head, tail, _permit: permit }).map_err(|error| match error {
             mpsc::error::TrySendError::Closed(_) => LinkError::Closed,
             mpsc::error::TrySendError::Full(_) => LinkError::Full,
         })
@@ -167,8 +183,8 @@ impl LinkSender {
         self.queue.closed().await;
     }
 
-    fn permits(&self, frame: &Bytes) -> Result<u32, LinkError> {
-        let (size, max) = (frame.len(), self.frame_bytes_max);
+    fn permits(&self, size: usize) -> Result<u32, LinkError> {
+        let max = self.frame_bytes_max;
         if size > max {
             return Err(LinkError::TooLarge { size, max });
         }
@@ -417,19 +433,21 @@ async fn write_frames(
         if count == 0 {
             return Ok(());
         }
-        for (frame, _) in &frames {
-            if buffer.len() + 4 + frame.len() > COALESCE_BYTES_MAX && !buffer.is_empty() {
+        for QueuedFrame { head, tail, .. } in &frames {
+            let length = head.len() + tail.len();
+            if buffer.len() + 4 + length > COALESCE_BYTES_MAX && !buffer.is_empty() {
                 io.write_all(&buffer).await?;
                 buffer.clear();
             }
-            let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
-            buffer.put_u32_le(length);
-            if buffer.len() + frame.len() <= COALESCE_BYTES_MAX {
-                buffer.put_slice(frame);
-            } else {
-                io.write_all(&buffer).await?;
-                buffer.clear();
-                io.write_all(frame).await?;
+            buffer.put_u32_le(u32::try_from(length).map_err(io::Error::other)?);
+            for part in [head, tail] {
+                if buffer.len() + part.len() <= COALESCE_BYTES_MAX {
+                    buffer.put_slice(part);
+                } else {
+                    io.write_all(&buffer).await?;
+                    buffer.clear();
+                    io.write_all(part).await?;
+                }
             }
         }
         if !buffer.is_empty() {

@@ -65,6 +65,26 @@ async fn frames_of_every_size_cross_and_too_large_ones_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_parts_arrive_as_one_frame_and_count_together_towards_the_limit() {
+    let limits = MeshLimits { frame_bytes_max: 1 << 20, ..MeshLimits::default() };
+    let limited = |setup: NodeSetup| NodeSetup { limits: limits.clone(), ..setup };
+    let mut nodes = cluster(vec![limited(NodeSetup::scheduler()), limited(NodeSetup::default())]).await;
+    let local = nodes[0].mesh.open_link(nodes[1].id(), Bytes::new()).await.unwrap();
+    let (mut remote, _) = nodes[1].link().await;
+    let sizes = [0, 5, 65_532, 65_536, 1 << 19];
+    for head_size in sizes {
+        for tail_size in sizes {
+            let (head, tail) = (Bytes::from(vec![1; head_size]), Bytes::from(vec![2; tail_size]));
+            local.tx.send_parts(head.clone(), tail.clone()).await.unwrap();
+            let frame = with_deadline("a frame", remote.rx.recv()).await.unwrap();
+            assert!(frame == [head, tail].concat(), "{head_size} and {tail_size} bytes");
+        }
+    }
+    let refused = local.tx.try_send_parts(Bytes::from_static(b"x"), Bytes::from(vec![0; 1 << 20]));
+    assert!(matches!(refused, Err(LinkError::TooLarge { .. })), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_closes_as_a_whole_whichever_half_is_dropped() {
     let mut nodes = cluster(vec![NodeSetup::scheduler(), NodeSetup::default()]).await;
     for half in ["both", "tx", "rx"] {

@@ -40,11 +40,13 @@ pub(crate) struct RunningHandler {
     task: Option<TaskId>,
     /// The last actor for which a wait of this handler was broken.
     cycle_with: Option<ActorId>,
+    /// True if the actor takes no messages until the handler ends.
+    blocks_mailbox: bool,
 }
 
 impl RunningHandler {
     pub(crate) fn new(actor: (NodeId, ActorId), origin: Origin, task: Option<TaskId>) -> RunningHandler {
-        RunningHandler { actor, origin, task, cycle_with: None }
+        RunningHandler { actor, origin, task, cycle_with: None, blocks_mailbox: false }
     }
 
     /// Runs a future as a part of this handler.
@@ -92,6 +94,11 @@ pub(super) fn note_cycle_with(actor: ActorId) {
     HANDLER.set(HANDLER.get().map(|handler| RunningHandler { cycle_with: Some(actor), ..handler }));
 }
 
+/// Records that the running handler is an atomic one of an inline actor.
+pub(crate) fn note_mailbox_blocked() {
+    HANDLER.set(HANDLER.get().map(|handler| RunningHandler { blocks_mailbox: true, ..handler }));
+}
+
 pub(super) fn is_in_cycle_with(actor: ActorId) -> bool {
     HANDLER.get().is_some_and(|handler| handler.cycle_with == Some(actor))
 }
@@ -99,7 +106,11 @@ pub(super) fn is_in_cycle_with(actor: ActorId) -> bool {
 /// The code that waits.
 #[derive(Clone, Copy)]
 pub(crate) enum Caller {
-    Handler((NodeId, ActorId), Origin),
+    Handler {
+        actor: (NodeId, ActorId),
+        origin: Origin,
+        blocks_mailbox: bool,
+    },
     /// A task on a thread of actors, which may be the task of one.
     Task(TaskId),
 }
@@ -108,7 +119,9 @@ impl Caller {
     /// `None` if no handler can be waiting.
     pub(crate) fn current() -> Option<Caller> {
         match HANDLER.get() {
-            Some(handler) => Some(Caller::Handler(handler.actor, handler.origin)),
+            Some(RunningHandler { actor, origin, blocks_mailbox, .. }) => {
+                Some(Caller::Handler { actor, origin, blocks_mailbox })
+            }
             None if HAS_ACTORS.get() => try_id().map(Caller::Task),
             None => None,
         }

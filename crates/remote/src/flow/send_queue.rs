@@ -1,5 +1,9 @@
 //! The send queue of a link. Items are batched into one buffer, which is sent as one frame. Items that are queued
 //! during a write go into the next frame.
+//!
+//! A large payload is not copied into the buffer. It ends its frame, which the link gets in two parts.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,6 +16,8 @@ const BACKPRESSURE_BYTES: usize = 8 * 1024 * 1024;
 /// The number of queued bytes above which the link is closed, since the receiver does not read. The sender's requests
 /// limit the size of answers.
 const BUFFER_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The size above which a payload is moved instead of copied.
+const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// The writing side of a link.
 pub(crate) struct SendQueue {
@@ -24,12 +30,31 @@ pub(crate) struct SendQueue {
 
 #[derive(Default)]
 struct SendQueueState {
+    /// The frames that end in a large payload. They precede `buffer`.
+    frames: VecDeque<Frame>,
+    /// The total size of `frames`.
+    frames_bytes: usize,
     buffer: Vec<u8>,
     /// The link, once it is open.
     link: Option<LinkSender>,
     /// True if the writing task holds a frame that is not on the link yet.
     is_writing: bool,
     is_closed: bool,
+}
+
+/// Encoded items, of which the last may have its payload apart.
+struct Frame {
+    items: Bytes,
+    payload: Bytes,
+}
+
+/// When an item is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// See [`SendQueue::queue`].
+    Soon,
+    /// See [`SendQueue::queue_now`].
+    Now,
 }
 
 /// The queue is closed. Nothing more reaches the other side.
@@ -47,38 +72,45 @@ impl SendQueue {
 
     /// Queues an item. The writing task sends it soon.
     pub(crate) fn queue<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
-        self.add(false, item)
+        self.add(Urgency::Soon, |state| encode(item, &mut state.buffer))
     }
 
     /// Queues a latency-sensitive item. If the link has capacity it is sent immediately, which saves a wake-up of the
     /// writing task.
     pub(crate) fn queue_now<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
-        self.add(true, item)
+        self.add(Urgency::Now, |state| encode(item, &mut state.buffer))
     }
 
-    fn add<T: Serialize>(&self, is_urgent: bool, item: &T) -> Result<(), Closed> {
+    /// Queues an item whose last field is a payload. That field must be empty, and `payload` takes its place. A large one
+    /// is taken out of its vector.
+    pub(crate) fn queue_with_payload<T: Serialize>(
+        &self,
+        urgency: Urgency,
+        item: &T,
+        payload: &mut Vec<u8>,
+    ) -> Result<(), Closed> {
+        self.add(urgency, |state| state.push_with_payload(item, payload))
+    }
+
+    fn add(&self, urgency: Urgency, push: impl FnOnce(&mut SendQueueState)) -> Result<(), Closed> {
         let mut state = self.lock();
         if state.is_closed {
             return Err(Closed);
         }
-        let was_empty = state.buffer.is_empty();
-        encode(item, &mut state.buffer);
-        if state.buffer.len() > BUFFER_BYTES_MAX {
+        let bytes_before = state.queued_bytes();
+        // Only the writing task wakes the senders that wait for capacity.
+        let may_bypass_task = !state.is_writing && bytes_before <= BACKPRESSURE_BYTES;
+        push(&mut state);
+        if state.queued_bytes() > BUFFER_BYTES_MAX {
             drop(state);
             self.close();
             return Err(Closed);
         }
-        if is_urgent && !state.is_writing {
-            let SendQueueState { buffer, link: Some(link), .. } = &mut *state else { return Ok(()) };
-            let frame = Bytes::from(std::mem::take(buffer));
-            match link.try_send(frame.clone()) {
-                Ok(()) => return Ok(()),
-                // The link is full, so the writing task sends the frame later.
-                Err(_) => *buffer = frame.into(),
-            }
+        if urgency == Urgency::Now && may_bypass_task && state.try_flush() {
+            return Ok(());
         }
         drop(state);
-        if was_empty || is_urgent {
+        if bytes_before == 0 || urgency == Urgency::Now {
             self.has_items.notify_one();
         }
         Ok(())
@@ -86,13 +118,13 @@ impl SendQueue {
 
     /// Returns whether asynchronous senders should wait.
     pub(crate) fn is_full(&self) -> bool {
-        self.lock().buffer.len() > BACKPRESSURE_BYTES
+        self.lock().queued_bytes() > BACKPRESSURE_BYTES
     }
 
     /// Returns whether all items are on the link, or never will be.
     pub(crate) fn is_flushed(&self) -> bool {
         let state = self.lock();
-        state.is_closed || state.buffer.is_empty() && !state.is_writing
+        state.is_closed || state.queued_bytes() == 0 && !state.is_writing
     }
 
     /// Waits until the queue has capacity or is closed.
@@ -101,7 +133,7 @@ impl SendQueue {
             let drained = self.drained.notified();
             {
                 let state = self.lock();
-                if state.is_closed || state.buffer.len() <= BACKPRESSURE_BYTES {
+                if state.is_closed || state.queued_bytes() <= BACKPRESSURE_BYTES {
                     return;
                 }
             }
@@ -118,17 +150,17 @@ impl SendQueue {
                 if state.is_closed {
                     return;
                 }
-                state.is_writing = !state.buffer.is_empty();
-                std::mem::take(&mut state.buffer)
+                state.is_writing = state.queued_bytes() > 0;
+                state.take_frame()
             };
-            if frame.is_empty() {
+            let Some(Frame { items, payload }) = frame else {
                 tokio::select! {
                     () = self.has_items.notified() => {}
                     () = link.closed() => return self.close(),
                 }
                 continue;
-            }
-            let sent = link.send(Bytes::from(frame)).await;
+            };
+            let sent = link.send_parts(items, payload).await;
             self.lock().is_writing = false;
             self.drained.notify_waiters();
             if sent.is_err() {
@@ -139,13 +171,61 @@ impl SendQueue {
 
     /// Closes the queue and drops its items.
     pub(crate) fn close(&self) {
-        let mut state = self.lock();
-        state.is_closed = true;
-        state.link = None;
-        state.buffer = Vec::new();
-        drop(state);
+        *self.lock() = SendQueueState { is_closed: true, ..SendQueueState::default() };
         self.has_items.notify_one();
         self.drained.notify_waiters();
+    }
+}
+
+impl SendQueueState {
+    fn queued_bytes(&self) -> usize {
+        self.frames_bytes + self.buffer.len()
+    }
+
+    fn push_with_payload<T: Serialize>(&mut self, item: &T, payload: &mut Vec<u8>) {
+        encode(item, &mut self.buffer);
+        // Postcard writes bytes as their length and their content, so the item ends in a length of 0.
+        let empty_length = self.buffer.pop();
+        debug_assert_eq!(empty_length, Some(0));
+        encode(&payload.len(), &mut self.buffer);
+        if payload.len() <= COPIED_BYTES_MAX {
+            self.buffer.extend_from_slice(payload);
+        } else {
+            self.frames_bytes += self.buffer.len() + payload.len();
+            let (items, payload) = (std::mem::take(&mut self.buffer).into(), std::mem::take(payload).into());
+            self.frames.push_back(Frame { items, payload });
+        }
+    }
+
+    fn take_frame(&mut self) -> Option<Frame> {
+        if let Some(frame) = self.frames.pop_front() {
+            self.frames_bytes -= frame.items.len() + frame.payload.len();
+            return Some(frame);
+        }
+        (!self.buffer.is_empty())
+            .then(|| Frame { items: std::mem::take(&mut self.buffer).into(), payload: Bytes::new() })
+    }
+
+    /// Puts a frame back that [`take_frame`](SendQueueState::take_frame) has just returned.
+    fn put_back(&mut self, frame: Frame) {
+        if frame.payload.is_empty() {
+            self.buffer = frame.items.into();
+        } else {
+            self.frames_bytes += frame.items.len() + frame.payload.len();
+            self.frames.push_front(frame);
+        }
+    }
+
+    /// Puts as many frames on the link as it takes without waiting. Returns whether none is left.
+    fn try_flush(&mut self) -> bool {
+        while let Some(frame) = self.take_frame() {
+            let send = |link: &LinkSender| link.try_send_parts(frame.items.clone(), frame.payload.clone()).is_ok();
+            if !self.link.as_ref().is_some_and(send) {
+                self.put_back(frame);
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -154,5 +234,45 @@ fn encode<T: Serialize>(item: &T, buffer: &mut Vec<u8>) {
     match postcard::to_extend(item, std::mem::take(buffer)) {
         Ok(extended) => *buffer = extended,
         Err(error) => unreachable!("a message to another node cannot be encoded: {error}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::wire::{ToHost, ToSender};
+
+    fn take_all(queue: &SendQueue) -> Vec<Frame> {
+        std::iter::from_fn(|| queue.lock().take_frame()).collect()
+    }
+
+    #[test]
+    fn an_item_has_the_same_bytes_whether_its_payload_is_moved_or_copied() {
+        let (queue, mut expected) = (SendQueue::new(), Vec::new());
+        for size in [0, 127, 128, COPIED_BYTES_MAX, COPIED_BYTES_MAX + 1, 3_000_000, 1] {
+            let payload = vec![size as u8; size];
+            let tell = |payload| ToHost::Tell { target: 1, message: 2, payload };
+            let ask = |payload| ToHost::Ask { target: 1, message: 2, ask: 300, payload };
+            let reply = |payload| ToSender::Reply { ask: 300, payload };
+            queue.queue_with_payload(Urgency::Soon, &tell(&[]), &mut payload.clone()).unwrap();
+            queue.queue_with_payload(Urgency::Now, &ask(&[]), &mut payload.clone()).unwrap();
+            queue.queue_with_payload(Urgency::Now, &reply(&[]), &mut payload.clone()).unwrap();
+            encode(&(tell(&payload), ask(&payload), reply(&payload)), &mut expected);
+        }
+        assert_eq!(queue.lock().queued_bytes(), expected.len());
+
+        let parts: Vec<Bytes> = take_all(&queue).into_iter().flat_map(|frame| [frame.items, frame.payload]).collect();
+        assert!(parts.concat() == expected);
+        assert!(queue.is_flushed());
+    }
+
+    #[test]
+    fn a_large_payload_is_not_copied_and_counts_towards_the_backpressure() {
+        let (queue, mut payload) = (SendQueue::new(), vec![7; BACKPRESSURE_BYTES]);
+        let address = payload.as_ptr();
+        queue.queue_with_payload(Urgency::Now, &ToSender::Reply { ask: 0, payload: &[] }, &mut payload).unwrap();
+
+        assert!(queue.is_full() && !queue.is_flushed());
+        assert_eq!(take_all(&queue)[0].payload.as_ptr(), address);
     }
 }

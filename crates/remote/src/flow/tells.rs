@@ -69,9 +69,13 @@ impl LostTells {
         self.is_pending.store(true, Ordering::Release);
     }
 
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Acquire)
+    }
+
     /// An upper bound on the tells lost since the last call, and the latest reason.
     pub(crate) fn take(&self) -> Option<(u64, NoReply)> {
-        if !self.is_pending.load(Ordering::Acquire) {
+        if !self.is_pending() {
             return None;
         }
         let mut lost = self.lost.lock();

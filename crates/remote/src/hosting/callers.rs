@@ -21,7 +21,7 @@ pub(crate) struct CallingActor {
 /// `None` unless the caller is an actor of this node.
 pub(crate) fn calling_actor(table: &ActorTable, node: NodeId) -> Option<CallingActor> {
     match Caller::current()? {
-        Caller::Handler((host, actor), _) => {
+        Caller::Handler { actor: (host, actor), .. } => {
             Some(CallingActor { hosted: table.get(actor).filter(|_| host == node)?, is_in_handler: true })
         }
         Caller::Task(task) => {
@@ -37,7 +37,10 @@ pub(crate) fn attribute_waits(table: &ActorTable, waits: Vec<(Caller, Wait)>) ->
     let (mut report, mut by_task) = (Vec::new(), HashMap::<TaskId, Vec<Wait>>::new());
     for (caller, wait) in waits {
         match caller {
-            Caller::Handler(actor, origin) => report.push((Blocked::Handler(actor, origin), wait)),
+            Caller::Handler { actor, origin, blocks_mailbox } => {
+                report.push((Blocked::Handler(actor, origin), wait));
+                report.extend(blocks_mailbox.then_some((Blocked::Mailbox(actor.1), wait)));
+            }
             Caller::Task(task) => by_task.entry(task).or_default().push(wait),
         }
     }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use crate::deadlock::graph::WaitKind;
 use crate::deadlock::waits::Waits;
 use crate::flow::byte_window::ByteWindow;
-use crate::flow::send_queue::{Closed, SendQueue};
+use crate::flow::send_queue::{Closed, SendQueue, Urgency};
 use crate::flow::tells::LostTells;
 use crate::links::bindings::Bindings;
 use crate::links::busy_poll::ReplyPoller;
@@ -65,6 +65,25 @@ struct RemotePeerState {
     requests: Slab<PendingRequest>,
     /// The reason why the link is closed. `None` while it is open.
     lost: Option<Arc<str>>,
+}
+
+impl RemotePeerState {
+    /// Gives a request the number with which `queue` sends it.
+    fn add_request(
+        &mut self,
+        request: PendingRequest,
+        queue: impl FnOnce(u32) -> Result<(), Closed>,
+    ) -> Result<(), LinkLost> {
+        if let Some(reason) = &self.lost {
+            return Err(LinkLost(reason.clone()));
+        }
+        let ask = self.requests.insert(request);
+        if let Err(Closed) = queue(ask as u32) {
+            self.requests.remove(ask);
+            return Err(LinkLost::closed());
+        }
+        Ok(())
+    }
 }
 
 /// An in-flight request.
@@ -299,15 +318,7 @@ impl RemotePeer {
         request: PendingRequest,
         item: impl FnOnce(u32) -> ToHost<'a>,
     ) -> Result<(), LinkLost> {
-        if let Some(reason) = &state.lost {
-            return Err(LinkLost(reason.clone()));
-        }
-        let ask = state.requests.insert(request);
-        if let Err(Closed) = self.send_queue.queue_now(&item(ask as u32)) {
-            state.requests.remove(ask);
-            return Err(LinkLost::closed());
-        }
-        Ok(())
+        state.add_request(request, |ask| self.send_queue.queue_now(&item(ask)))
     }
 
     /// Locks the state for a message of this type. The layout of a new type is computed first, since that runs the
@@ -531,11 +542,11 @@ impl RemoteTarget {
         Some(())
     }
 
-    /// Sends a one-way message. The caller has acquired a permit of the window.
+    /// Sends a one-way message, and may take its payload. The caller has acquired a permit of the window.
     pub(crate) fn tell(
         &self,
         message_type: &MessageType,
-        payload: &[u8],
+        payload: &mut Vec<u8>,
         trace: Option<&Trace>,
     ) -> Result<(), NotSent> {
         let mut state = self.peer.lock_for(message_type);
@@ -547,26 +558,27 @@ impl RemoteTarget {
         }
         let message = self.peer.announce(&mut state, message_type, trace);
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
-        let queued = self.peer.send_queue.queue(&ToHost::Tell { target: self.index, message, payload });
-        if queued.is_err() {
+        let item = ToHost::Tell { target: self.index, message, payload: &[] };
+        if self.peer.send_queue.queue_with_payload(Urgency::Soon, &item, payload).is_err() {
             self.unconfirmed.fetch_sub(1, Ordering::AcqRel);
             return Err(NotSent::LinkLost(LinkLost::closed()));
         }
         Ok(())
     }
 
-    /// Sends a request. The caller has acquired a permit of the window, which the reply releases.
+    /// Sends a request, and may take its payload. The caller has acquired a permit of the window, which the reply releases.
     pub(crate) fn ask(
         self: &Arc<RemoteTarget>,
         message_type: &MessageType,
-        payload: &[u8],
+        payload: &mut Vec<u8>,
         trace: Option<&Trace>,
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let (answer_tx, answer_rx) = oneshot::channel();
         let (target, request) = (self.index, PendingRequest::Actor(answer_tx, Arc::downgrade(self)));
         let mut state = self.peer.lock_for(message_type);
         let message = self.peer.announce(&mut state, message_type, trace);
-        self.peer.send_request(&mut state, request, |ask| ToHost::Ask { target, message, ask, payload })?;
+        let item = |ask| ToHost::Ask { target, message, ask, payload: &[] };
+        state.add_request(request, |ask| self.peer.send_queue.queue_with_payload(Urgency::Now, &item(ask), payload))?;
         Ok(answer_rx)
     }
 

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use starling_codec::{EncodeError, Names};
 
 use crate::deadlock::graph::Origin;
-use crate::flow::send_queue::SendQueue;
+use crate::flow::send_queue::{SendQueue, Urgency};
 use crate::mailbox::metrics::Sample;
 use crate::mailbox::snapshot_gate::SnapshotGate;
 use crate::mailbox::status::HostedStatus;
@@ -164,9 +164,9 @@ impl Reply {
         let Some(send_queue) = self.send_queue.take() else { return };
         let ask = self.ask;
         // After the link is closed nobody waits for the answer.
-        let _ = match &encoded {
-            Ok(payload) if payload.len() <= MESSAGE_BYTES_MAX => {
-                send_queue.queue_now(&ToSender::Reply { ask, payload })
+        let _ = match encoded {
+            Ok(mut payload) if payload.len() <= MESSAGE_BYTES_MAX => {
+                send_queue.queue_with_payload(Urgency::Now, &ToSender::Reply { ask, payload: &[] }, &mut payload)
             }
             Ok(payload) => {
                 let why = NoReply::TooLarge { size: payload.len() as u64 };

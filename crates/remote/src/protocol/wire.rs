@@ -1,5 +1,6 @@
 //! The wire protocol of remote actors. On a link, one side sends to actors and the other side hosts them. A frame is a
-//! sequence of items.
+//! sequence of items. The payload of a message or an answer must stay the last field of its item, since the
+//! [send queue](crate::flow::send_queue) appends it.
 
 use serde::{Deserialize, Serialize};
 use starling_core::directory::Incarnation;

@@ -1,5 +1,6 @@
 //! The state that the clones of an address share: where the actor is, and what became of earlier messages.
 
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -47,7 +48,7 @@ pub(crate) struct Address {
     /// Set by the first call.
     order: OnceLock<Arc<SendOrder>>,
     /// The first inline actor of this node that the address has led to. Such an actor ends regardless of this reference.
-    pub(super) inline_holder: OnceLock<Arc<HostedActor>>,
+    inline_holder: OnceLock<Arc<HostedActor>>,
     /// Set by the first tell.
     lost: OnceLock<Arc<LostTells>>,
     /// True during a lookup in the background, and the pause after it.
@@ -63,6 +64,15 @@ struct AddressState {
     local_tells: Option<Arc<TellBatch<LocalTells>>>,
     /// The remote actors that report lost tells to this address, the latest last.
     told_targets: Vec<Arc<RemoteTarget>>,
+}
+
+impl AddressState {
+    /// Finds the actor, whose location is on this node.
+    fn cache_local_route(&mut self, actors: &Actors) -> Option<Arc<HostedActor>> {
+        let hosted = actors.hosted(self.location.1);
+        self.route = CachedRoute::Local(hosted.as_ref().map_or_else(Weak::new, Arc::downgrade));
+        hosted
+    }
 }
 
 enum CachedRoute {
@@ -198,6 +208,30 @@ impl Address {
         self.inline_holder.get_or_init(|| hosted);
     }
 
+    /// The actor, if it is on this node and takes messages. For the address's first inline actor, this writes
+    /// to no memory that callers share.
+    #[inline]
+    pub(super) fn local_holder(&self) -> Option<Cow<'_, Arc<HostedActor>>> {
+        if let Some(hosted) = self.inline_holder.get().filter(|hosted| hosted.is_reachable()) {
+            return Some(Cow::Borrowed(hosted));
+        }
+        let actors = self.actors.get().filter(|actors| !actors.was_closed())?;
+        let mut state = self.state.lock();
+        let hosted = match &state.route {
+            CachedRoute::Local(hosted) => hosted.upgrade(),
+            CachedRoute::Unknown if state.location.0 == actors.node() && actors.check_open().is_ok() => {
+                state.cache_local_route(actors)
+            }
+            CachedRoute::Unknown | CachedRoute::Remote(_) => None,
+        };
+        drop(state);
+        let hosted = hosted.filter(|hosted| hosted.is_reachable())?;
+        if hosted.is_inline {
+            self.inline_holder.get_or_init(|| hosted.clone());
+        }
+        Some(Cow::Owned(hosted))
+    }
+
     /// Notes a tell whose handler has panicked in its caller.
     pub(super) fn note_lost_tell(&self) {
         self.lost.get_or_init(Arc::default).add(1, NoReply::Stopped);
@@ -300,9 +334,7 @@ impl Address {
                 let (actors, (node, actor)) = (self.actors()?, state.location);
                 actors.check_open()?;
                 if node == actors.node() {
-                    let hosted = actors.hosted(actor);
-                    state.route = CachedRoute::Local(hosted.as_ref().map_or_else(Weak::new, Arc::downgrade));
-                    return self.local_route(hosted);
+                    return self.local_route(state.cache_local_route(actors));
                 }
                 let target = actors.target(node, actor).map_err(|lost| self.node_lost_at(state.location, lost))?;
                 state.route = CachedRoute::Remote(target.clone());
@@ -421,6 +453,10 @@ impl Address {
             }
             sleep(LOOKUP_RETRY_INTERVAL).await;
         }
+    }
+
+    pub(super) fn has_lost_tells(&self) -> bool {
+        self.lost.get().is_some_and(|lost| lost.is_pending())
     }
 
     /// Reports the tells that were lost since the last call.

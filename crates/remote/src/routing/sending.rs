@@ -10,7 +10,6 @@ use starling_codec::Names;
 use starling_context::Trace;
 use starling_core::directory::STATE_NOT_STORED;
 use tokio::sync::{TryAcquireError, oneshot};
-use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
 use crate::actors::scope;
@@ -44,15 +43,13 @@ impl Address {
         find: FindEnqueue,
         inline: Option<InlineCall<M>>,
     ) -> Result<(), RemoteError> {
-        let (mut message, mut expires_at, mut is_moving) = (Some(message), None, false);
-        let mut place = self.send_order()?.begin_call();
-        // A loop of tells must yield now and then. That happens first, so that a cancelled tell has not been handled.
-        place.keep_during(pin!(consume_budget())).await;
-        if let Some(inline) = inline
-            && self.tell_inline(inline, &mut message, &mut place)?
-        {
+        let mut message = Some(message);
+        self.try_tell_locally(&mut message, find, inline);
+        if message.is_none() {
             return Ok(());
         }
+        let (mut expires_at, mut is_moving) = (None, false);
+        let mut place = self.send_order()?.begin_call();
         loop {
             let Err(error) = self.tell_once(&mut message, find, &mut place).await else { return Ok(()) };
             is_moving |= self.is_moving();
@@ -92,13 +89,13 @@ impl Address {
                 }
                 let permit = place.keep_during_backpressure(pin!(target.acquire(waits))).await;
                 let permit = permit.ok_or_else(|| self.link_error(&target))?;
-                let send = |payload: &[u8]| self.tell_remote::<M>(&target, payload);
+                let send = |payload: &mut Vec<u8>| self.tell_remote::<M>(&target, payload);
                 let attempt = try_send(&target, message.as_ref().ok_or_else(|| self.stopped_error())?, send)?;
                 match attempt {
                     Attempt::Sent(outcome) => outcome?,
-                    Attempt::NoRoom(payload) => {
+                    Attempt::NoRoom(mut payload) => {
                         place.keep_during_backpressure(Box::pin(target.wait_for_room(waits, &payload))).await;
-                        send(&payload)?;
+                        send(&mut payload)?;
                     }
                 }
                 permit.forget();
@@ -108,6 +105,9 @@ impl Address {
     }
 
     pub(crate) fn do_send<M: RemoteMessage>(self: &Arc<Self>, message: M, find: FindEnqueue) -> Result<(), Refused<M>> {
+        let mut message = Some(message);
+        self.try_tell_locally(&mut message, find, None);
+        let Some(message) = message else { return Ok(()) };
         let full_error = || RemoteError::Full { actor: self.label(), window: WINDOW };
         let queued = match self.try_route() {
             // The message would overtake its sender's calls that have waited for this holder.
@@ -123,7 +123,7 @@ impl Address {
             Ok(Route::Remote(target)) => match target.window.try_acquire() {
                 Ok(_) if target.is_congested() => Err(full_error()),
                 Ok(permit) => {
-                    let send = |payload: &[u8]| {
+                    let send = |payload: &mut Vec<u8>| {
                         if target.bytes.try_admit(payload) {
                             self.tell_remote::<M>(&target, payload)
                         } else {
@@ -141,13 +141,13 @@ impl Address {
     }
 
     /// The caller has acquired a permit of the actor's window.
-    fn tell_local<M: RemoteMessage>(&self, hosted: &HostedActor, enqueue: EnqueueFn, message: M) {
+    pub(super) fn tell_local<M: RemoteMessage>(&self, hosted: &HostedActor, enqueue: EnqueueFn, message: M) {
         let channel = ReplyChannel::Tell(self.local_receipt(hosted));
         enqueue(&*hosted.addr, &mut Some(Delivered::new(message, channel, self.trace::<M>())));
     }
 
     /// The caller has acquired a permit of the actor's window, and room for the payload.
-    fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &[u8]) -> Result<(), RemoteError> {
+    fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &mut Vec<u8>) -> Result<(), RemoteError> {
         target.tell(&MessageType::of::<M>(), payload, self.trace::<M>().as_ref()).map_err(
             |not_sent| match not_sent {
                 NotSent::LinkLost(lost) => self.node_lost_error(lost),
@@ -158,7 +158,7 @@ impl Address {
         Ok(())
     }
 
-    fn trace<M: RemoteMessage>(&self) -> Option<Trace> {
+    pub(super) fn trace<M: RemoteMessage>(&self) -> Option<Trace> {
         trace_message(self.name.as_deref(), M::DEF.name)
     }
 
@@ -232,13 +232,13 @@ impl Address {
                 let permit = place.keep_during_backpressure(pin!(target.acquire(waits))).await;
                 let permit = permit.ok_or_else(|| self.link_error(&target))?;
                 let Some(request) = message.take() else { return Err(self.stopped_error()) };
-                let send = |payload: &[u8]| target.ask(&MessageType::of::<M>(), payload, trace);
+                let send = |payload: &mut Vec<u8>| target.ask(&MessageType::of::<M>(), payload, trace);
                 let attempt = try_send(&target, &request, send)?;
                 let sent = match attempt {
                     Attempt::Sent(sent) => sent,
-                    Attempt::NoRoom(payload) => {
+                    Attempt::NoRoom(mut payload) => {
                         place.keep_during_backpressure(Box::pin(target.wait_for_room(waits, &payload))).await;
-                        send(&payload)
+                        send(&mut payload)
                     }
                 };
                 let reply_rx = match sent {
@@ -309,15 +309,19 @@ enum Attempt<R> {
 fn try_send<M: RemoteMessage, R>(
     target: &RemoteTarget,
     message: &M,
-    send: impl FnOnce(&[u8]) -> R,
+    send: impl FnOnce(&mut Vec<u8>) -> R,
 ) -> Result<Attempt<R>, RemoteError> {
     with_encoded(message, |payload| {
-        if target.bytes.try_admit(payload) { Attempt::Sent(send(payload)) } else { Attempt::NoRoom(payload.to_vec()) }
+        if target.bytes.try_admit(payload) {
+            Attempt::Sent(send(payload))
+        } else {
+            Attempt::NoRoom(std::mem::take(payload))
+        }
     })
 }
 
 /// Encodes a message and passes the bytes to `send`, unless they exceed the limit.
-fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R) -> Result<R, RemoteError> {
+fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&mut Vec<u8>) -> R) -> Result<R, RemoteError> {
     thread_local! {
         /// A buffer that all messages of this thread reuse.
         static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -333,7 +337,7 @@ fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R)
     if buffer.len() > MESSAGE_BYTES_MAX {
         return Err(RemoteError::TooLarge { size: buffer.len() as u64, max: MESSAGE_BYTES_MAX as u64 });
     }
-    let sent = send(&buffer);
+    let sent = send(&mut buffer);
     if buffer.capacity() <= SCRATCH_BYTES_MAX {
         SCRATCH.set(buffer);
     }

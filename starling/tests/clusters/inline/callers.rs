@@ -46,10 +46,9 @@ async fn a_cancelled_tell_is_not_handled() {
     let (_node, [tally], _) = ring().await;
     warm_up(&tally).await;
     let count_before = tally.send(Step::Read).await.unwrap();
-    tokio::task::yield_now().await;
-    // Without a further yield, the task's budget runs out, and the remaining tells are pending.
-    let completed = (0..1_000).filter_map(|_| tally.tell(Step::Count).now_or_never()).count() as u64;
-    assert!((1..1_000).contains(&completed), "{completed}");
+    // Without a yield, the task's budget runs out, and then the window. The remaining tells are pending.
+    let completed = (0..5_000).filter_map(|_| tally.tell(Step::Count).now_or_never()).count() as u64;
+    assert!((1..5_000).contains(&completed), "{completed}");
     assert_eq!(with_timeout(tally.send(Step::Read)).await, Ok(count_before + completed));
 }
 
@@ -144,6 +143,15 @@ async fn an_asynchronous_handler_outlives_its_callers_deadline() {
     with_timeout(tally.flush()).await.unwrap();
     until(|| node.actors().metrics()[0].mailbox_depth == 0).await;
     assert_eq!(shared.count(), 2);
+}
+
+#[tokio::test]
+async fn concurrent_tells_of_one_task_keep_their_order_beyond_its_budget_and_the_window() {
+    const MESSAGES: u64 = 10_000;
+    let (_node, [tally], _) = ring().await;
+    let tells = (0..MESSAGES).map(|number| tally.tell(Step::InOrder { sender: 0, number }));
+    with_timeout(join_all(tells)).await.into_iter().for_each(Result::unwrap);
+    assert_eq!(with_timeout(tally.send(Step::Read)).await, Ok(MESSAGES));
 }
 
 #[tokio::test]

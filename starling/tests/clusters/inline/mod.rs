@@ -4,9 +4,11 @@
 
 use crate::kinds::inline as kind;
 
+mod atomic;
 mod callers;
 mod ends;
 mod tally;
+mod timers;
 
 #[path = "../life_cycle/draining.rs"]
 mod draining;

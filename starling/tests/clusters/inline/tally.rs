@@ -58,6 +58,10 @@ impl Tally {
     pub(super) fn new(shared: Arc<Shared>) -> Tally {
         Tally { shared, next: None, received: [0; 4] }
     }
+
+    fn count(&mut self, _: &mut InlineContext<Tally>) {
+        self.shared.increment();
+    }
 }
 
 impl Actor for Tally {
@@ -82,6 +86,11 @@ pub(super) enum Step {
     CountSlowly,
     /// Counts in a task of `tokio::spawn`.
     CountInTask,
+    /// Counts once after a delay.
+    CountAfter(Duration),
+    /// Counts at an interval.
+    CountEvery(Duration),
+    PanicAfter(Duration),
     InOrder {
         sender: usize,
         number: u64,
@@ -109,6 +118,9 @@ impl Handler<Step> for Tally {
                 let shared = self.shared.clone();
                 tokio::spawn(async move { shared.increment() });
             }
+            Step::CountAfter(delay) => context.run_later(delay, Tally::count),
+            Step::CountEvery(interval) => context.run_interval(interval, Tally::count),
+            Step::PanicAfter(delay) => context.run_later(delay, |_, _| panic!("on purpose")),
             Step::InOrder { sender, number } => {
                 assert_eq!(self.received[sender], number);
                 self.received[sender] += 1;
@@ -146,23 +158,40 @@ impl Handler<Later> for Tally {
     type Result = InlineFuture<u64>;
 
     fn handle(&mut self, later: Later, _: &mut InlineContext<Tally>) -> InlineFuture<u64> {
-        let (shared, next) = (self.shared.clone(), self.next.clone());
-        InlineFuture::new(async move {
-            match (later, next) {
-                (Later::PassGate, _) => shared.gate.acquire().await.unwrap().forget(),
-                (Later::Relay(hops @ 1..), Some(next)) => {
-                    tracing::info!("relaying");
-                    next.send(Later::Relay(hops - 1)).await.unwrap();
-                }
-                (Later::Flush(hops @ 1..), Some(next)) => {
-                    next.tell(Later::Flush(hops - 1)).await.unwrap();
-                    next.flush().await.unwrap();
-                }
-                (Later::Relay(_) | Later::Flush(_), _) => {}
-                (Later::Panic, _) => panic!("on purpose"),
+        InlineFuture::new(later.run(self.shared.clone(), self.next.clone()))
+    }
+}
+
+impl Later {
+    async fn run(self, shared: Arc<Shared>, next: Option<RemoteAddr<Tally>>) -> u64 {
+        match (self, next) {
+            (Later::PassGate, _) => shared.gate.acquire().await.unwrap().forget(),
+            (Later::Relay(hops @ 1..), Some(next)) => {
+                tracing::info!("relaying");
+                next.send(Later::Relay(hops - 1)).await.unwrap();
             }
-            shared.increment()
-        })
+            (Later::Flush(hops @ 1..), Some(next)) => {
+                next.tell(Later::Flush(hops - 1)).await.unwrap();
+                next.flush().await.unwrap();
+            }
+            (Later::Relay(_) | Later::Flush(_), _) => {}
+            (Later::Panic, _) => panic!("on purpose"),
+        }
+        shared.increment()
+    }
+}
+
+/// As the message that it wraps, but the actor handles nothing else meanwhile.
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "u64")]
+#[remote(Tally)]
+pub(super) struct Atomic(pub(super) Later);
+
+impl Handler<Atomic> for Tally {
+    type Result = InlineFuture<u64>;
+
+    fn handle(&mut self, Atomic(later): Atomic, context: &mut InlineContext<Tally>) -> InlineFuture<u64> {
+        context.atomic(later.run(self.shared.clone(), self.next.clone()))
     }
 }
 

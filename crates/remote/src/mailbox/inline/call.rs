@@ -19,6 +19,7 @@ use crate::mailbox::dispatch::AnyAddr;
 use crate::mailbox::receipt::{FlowControl, Receipt};
 use crate::mailbox::spans::{handler_span, trace_message};
 use crate::protocol::message::RemoteMessage;
+use crate::protocol::wire::ActorId;
 
 /// The function that runs one handler of one type of actor in its caller.
 pub struct InlineCall<M: RemoteMessage>(fn(&AnyAddr, &mut Option<M>, Caller<'_>) -> CallOutcome<M::Result>);
@@ -45,10 +46,18 @@ pub(crate) enum CallOutcome<R> {
     /// The handler has not run, and the message must go through the mailbox.
     Declined,
     Answered(R),
-    /// The handler's future goes on in the actor's task. The span of the trace must last until the answer.
-    Pending(oneshot::Receiver<R>, Option<Trace>),
+    /// The message is queued, or its handler's future goes on in the actor's task.
+    Pending(PendingAnswer<R>),
     /// The handler has panicked, or gives no answer.
     Failed,
+}
+
+/// The answer of an actor of this node, which has yet to come.
+pub(crate) struct PendingAnswer<R> {
+    pub(crate) actor: ActorId,
+    pub(crate) answer_rx: oneshot::Receiver<R>,
+    /// Its span must last until the answer.
+    pub(crate) _trace: Option<Trace>,
 }
 
 impl<M: RemoteMessage> InlineCall<M> {
@@ -112,7 +121,7 @@ fn call_if_idle<A: InlineActor + Handler<M>, M: RemoteMessage>(
                 let (result_tx, result_rx) = oneshot::channel();
                 let channel = ReplyChannel::LocalAsk(Receipt::without_permit((caller.share_flow)()), result_tx);
                 mailbox.add_future(Box::pin(future.map(|result| channel.complete_if_answered(result, sample))));
-                return CallOutcome::Pending(result_rx, trace);
+                return CallOutcome::Pending(PendingAnswer { actor: status.id, answer_rx: result_rx, _trace: trace });
             };
             result
         }

@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorState};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
+use tokio::time::sleep_until;
 
 use super::instance::HandlerTime;
 use super::mailbox::Mailbox;
 use super::response::InlineFuture;
+use crate::deadlock::caller::note_mailbox_blocked;
+use crate::flow::deadline::deadline_after;
 use crate::mailbox::delivery::take_snapshot_after_handler;
 use crate::mailbox::end_observer::EndObserver;
 use crate::mailbox::status::HostedStatus;
@@ -49,7 +54,7 @@ impl<A: Actor<Context = InlineContext<A>> + Send> InlineActor for A {}
 /// ```
 ///
 /// A handler must not block, and no deadline interrupts it. An asynchronous one returns an [`InlineFuture`]. The actor has
-/// no thread, so this is no `AsyncContext`, and timers or `spawn` do not compile:
+/// no thread, so this is not an `AsyncContext`, and `spawn`, `wait` and `address` do not compile:
 ///
 /// ```compile_fail,E0599
 /// # use actix::{Actor, AsyncContext};
@@ -59,7 +64,7 @@ impl<A: Actor<Context = InlineContext<A>> + Send> InlineActor for A {}
 ///     type Context = InlineContext<Counter>;
 ///
 ///     fn started(&mut self, context: &mut InlineContext<Counter>) {
-///         context.run_later(std::time::Duration::from_secs(1), |counter, _| counter.0 = 0);
+///         context.spawn(actix::fut::ready(()));
 ///     }
 /// }
 /// ```
@@ -79,8 +84,52 @@ impl<A: InlineActor> InlineContext<A> {
         future: impl Future<Output = T> + Send + 'static,
         finish: impl FnOnce(T, &mut A, &mut InlineContext<A>) -> R + Send + 'static,
     ) -> InlineFuture<R> {
+        InlineFuture::fallible(self.finish_in_actor(future, finish))
+    }
+
+    /// The response of a handler during whose `future` the actor handles no other message or timer, like actix's
+    /// `AtomicResponse`. The future must not wait for an answer of its own actor.
+    #[doc(alias = "AtomicResponse")]
+    pub fn atomic<R: Send + 'static>(&self, future: impl Future<Output = R> + Send + 'static) -> InlineFuture<R> {
+        let blocked = self.mailbox.block();
+        InlineFuture::new(async move {
+            let _blocked = blocked;
+            note_mailbox_blocked();
+            future.await
+        })
+    }
+
+    /// Calls `callback` after a delay, between two handlers, unless the actor has ended by then.
+    pub fn run_later(&self, delay: Duration, callback: impl FnOnce(&mut A, &mut InlineContext<A>) + Send + 'static) {
+        let due_at = deadline_after(delay);
+        // The timer is created in the actor's task, so it belongs to the node's runtime.
+        let timer = async move { sleep_until(due_at).await };
+        let called = self.finish_in_actor(timer, |(), actor, context| callback(actor, context));
+        self.spawn_future(Box::pin(called.map(drop)));
+    }
+
+    /// Calls `callback` repeatedly until the actor ends. The interval counts from the end of the last call.
+    pub fn run_interval(
+        &self,
+        interval: Duration,
+        mut callback: impl FnMut(&mut A, &mut InlineContext<A>) + Send + 'static,
+    ) {
+        self.run_later(interval, move |actor, context| {
+            callback(actor, context);
+            context.run_interval(interval, callback);
+        });
+    }
+
+    /// Awaits `future`, and lets the actor run `finish`. `None` if the actor ends first.
+    fn finish_in_actor<T, R, F, G>(&self, future: F, finish: G) -> impl Future<Output = Option<R>> + use<A, T, R, F, G>
+    where
+        T: Send + 'static,
+        R: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+        G: FnOnce(T, &mut A, &mut InlineContext<A>) -> R + Send + 'static,
+    {
         let mailbox = self.mailbox.clone();
-        InlineFuture::fallible(async move {
+        async move {
             let output = future.await;
             let (result_tx, result_rx) = oneshot::channel();
             mailbox.push(
@@ -95,7 +144,7 @@ impl<A: InlineActor> InlineContext<A> {
                 }),
             );
             result_rx.await.ok()
-        })
+        }
     }
 
     /// Lets the actor's task run a future until the actor ends.
@@ -105,8 +154,11 @@ impl<A: InlineActor> InlineContext<A> {
 
     /// Takes a snapshot after a handler, if the actor has snapshots and one is due.
     pub(super) fn note_change(&mut self, actor: &A) {
-        if let Some(gate) = self.status.snapshot_gate.get().cloned() {
-            take_snapshot_after_handler(&gate, actor, self, false);
+        let Some(gate) = self.status.snapshot_gate.get().cloned() else { return };
+        take_snapshot_after_handler(&gate, actor, self, false);
+        // An atomic handler may wait for a caller whose answer is still held.
+        if self.state.alive() && self.mailbox.is_blocked() && !gate.take_if_due(actor, true) {
+            self.terminate();
         }
     }
 

@@ -1,7 +1,7 @@
 //! The mailbox of an inline actor, with the slot in which the actor rests.
 //!
 //! While the queue has envelopes, somebody is bound to look at it: the thread that has the actor and will put it back, the
-//! [turn](super::turn) that has deferred the mailbox, or the actor's task.
+//! [turn](super::turn) that has deferred the mailbox, or the actor's task, which the end of an atomic handler wakes.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,6 +39,8 @@ struct MailboxState<A> {
     slot: Option<Box<Instance<A>>>,
     /// [`Instance::is_fast`] when the actor was last put back.
     is_fast: bool,
+    /// The number of [`Blocked`] guards. No envelope is taken while there is one.
+    blocks: u32,
     /// The senders' windows bound this queue.
     queue: VecDeque<Envelope<A>>,
     /// The futures of handlers that the actor's task has not taken yet.
@@ -48,6 +50,19 @@ struct MailboxState<A> {
     /// True once the task waits for the actor in order to end it.
     is_ending: bool,
     is_closed: bool,
+}
+
+/// Keeps the actor from taking messages, during an [atomic](InlineContext::atomic) handler.
+pub(super) struct Blocked<A>(Arc<Mailbox<A>>);
+
+impl<A> Drop for Blocked<A> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.blocks -= 1;
+        if state.has_next() {
+            wake_task(state);
+        }
+    }
 }
 
 /// The sending end of an inline actor's mailbox.
@@ -73,6 +88,7 @@ impl<A: InlineActor> Mailbox<A> {
         let state = MailboxState {
             slot: None,
             is_fast: false,
+            blocks: 0,
             queue: VecDeque::new(),
             futures: Vec::new(),
             task: None,
@@ -102,13 +118,22 @@ impl<A: InlineActor> Mailbox<A> {
             return drop(envelope);
         }
         state.queue.push_back(envelope);
-        if state.slot.is_none() {
+        if state.slot.is_none() || state.blocks > 0 {
             return;
         }
         let is_deferred = is_synchronous && state.is_fast && state.queue.len() == 1 && turn::defer(|| self.clone());
         if !is_deferred {
             wake_task(state);
         }
+    }
+
+    pub(super) fn block(self: &Arc<Self>) -> Blocked<A> {
+        self.state.lock().blocks += 1;
+        Blocked(self.clone())
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.state.lock().blocks > 0
     }
 
     /// Hands the future of a handler to the actor's task.
@@ -127,7 +152,7 @@ impl<A: InlineActor> Mailbox<A> {
         for round in 0..=SPIN_ROUNDS {
             (1..1 << round).for_each(|_| std::hint::spin_loop());
             let mut state = self.state.lock();
-            if !state.is_fast || !state.queue.is_empty() {
+            if !state.is_fast || !state.queue.is_empty() || state.blocks > 0 {
                 return None;
             }
             if let Some(instance) = state.slot.take() {
@@ -146,7 +171,8 @@ impl<A: InlineActor> Mailbox<A> {
 
     /// Takes the next envelope, for the task while it has the actor.
     pub(super) fn pop(&self) -> Option<Envelope<A>> {
-        self.state.lock().queue.pop_front()
+        let mut state = self.state.lock();
+        if state.has_next() { state.queue.pop_front() } else { None }
     }
 
     /// Puts the actor back, and wakes its task if that has something to do.
@@ -162,9 +188,9 @@ impl<A: InlineActor> Mailbox<A> {
         }
         let needs_end = has_ended || state.is_ending;
         (state.slot, state.is_fast) = (Some(instance), is_fast && !needs_end);
-        if needs_end || !state.queue.is_empty() {
+        if needs_end || state.has_next() {
             wake_task(state);
-        } else if state.queue.capacity() > IDLE_CAPACITY {
+        } else if state.queue.is_empty() && state.queue.capacity() > IDLE_CAPACITY {
             state.queue = VecDeque::new();
         }
     }
@@ -175,7 +201,7 @@ impl<A: InlineActor> Mailbox<A> {
         let mut state = self.state.lock();
         state.task = Some(waker.clone());
         futures.extend(std::mem::take(&mut state.futures));
-        state.slot.is_some() && !state.queue.is_empty()
+        state.slot.is_some() && state.has_next()
     }
 
     /// Takes the actor in order to end it. If a caller has it, the task is woken once it is back.
@@ -199,9 +225,14 @@ impl<A: InlineActor> Mailbox<A> {
 }
 
 impl<A> MailboxState<A> {
+    fn has_next(&self) -> bool {
+        !self.queue.is_empty() && self.blocks == 0
+    }
+
     fn take_next(&mut self) -> Option<(Box<Instance<A>>, Envelope<A>)> {
+        let has_next = self.has_next();
         let may_take = |instance: &mut Box<Instance<A>>| {
-            !self.queue.is_empty() && !instance.has_ended() && instance.context.status.may_take_message()
+            has_next && !instance.has_ended() && instance.context.status.may_take_message()
         };
         let instance = self.slot.take_if(may_take)?;
         Some((instance, self.queue.pop_front()?))

@@ -24,7 +24,7 @@ mod response;
 mod task;
 mod turn;
 
-pub(crate) use call::{CallOutcome, Caller, InlineCall};
+pub(crate) use call::{CallOutcome, Caller, InlineCall, PendingAnswer};
 pub use context::{InlineActor, InlineContext};
 pub use response::InlineFuture;
 pub use task::{InlineEnd, InlineReceiver};
