@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use actix::fut::wrap_future;
-use actix::{Actor, ActorContext, AsyncContext, AtomicResponse, Context, Handler, Message};
+use actix::{Actor, ActorContext, Handler, Message};
 use anyhow::{Result, anyhow};
 use serde::{Deserialize, Serialize};
 use starling::entities::Topic;
-use starling::{NodeHandle, RemoteMessage, Threads};
-use tracing::Instrument;
+use starling::{InlineContext, InlineFuture, NodeHandle, RemoteMessage};
 
 use crate::authors::{Author, CountLine};
 use crate::store::{Line, Store};
@@ -43,8 +41,8 @@ impl Chat {
 
     async fn say_once(&self, room: &str, line: Line) -> Result<()> {
         let (chat, name) = (self.clone(), room.to_owned());
-        let create = |_: &mut Context<Room>| Room { chat, name, last_line_at: Instant::now() };
-        let room = self.node.lookup_or_start(format!("room/{room}"), Threads::Shared, create).await?;
+        let create = |_| Room { chat, name, last_line_at: Instant::now() };
+        let room = self.node.lookup_or_start_inline(format!("room/{room}"), create).await?;
         room.send(Say(line)).deadline(ATTEMPT_TIMEOUT).await?.map_err(|problem| anyhow!(problem))
     }
 
@@ -64,7 +62,7 @@ impl Chat {
     }
 }
 
-/// Hides links. Work that takes CPU time belongs in a task, since a room shares its thread.
+/// Hides links. Work that takes CPU time belongs in a task, since the handlers of an inline actor must not block.
 #[starling::task]
 fn moderate(text: String) -> String {
     let words: Vec<&str> = text.split(' ').map(|word| if word.contains("://") { "[link]" } else { word }).collect();
@@ -78,9 +76,9 @@ pub struct Room {
 }
 
 impl Actor for Room {
-    type Context = Context<Room>;
+    type Context = InlineContext<Room>;
 
-    fn started(&mut self, context: &mut Context<Room>) {
+    fn started(&mut self, context: &mut InlineContext<Room>) {
         context.run_interval(IDLE_TIMEOUT, |room, context| {
             if room.last_line_at.elapsed() >= IDLE_TIMEOUT {
                 context.stop();
@@ -95,12 +93,11 @@ impl Actor for Room {
 pub struct Say(pub Line);
 
 impl Handler<Say> for Room {
-    type Result = AtomicResponse<Room, Result<(), String>>;
+    type Result = InlineFuture<Result<(), String>>;
 
-    fn handle(&mut self, Say(line): Say, _: &mut Context<Room>) -> Self::Result {
+    fn handle(&mut self, Say(line): Say, context: &mut InlineContext<Room>) -> Self::Result {
         self.last_line_at = Instant::now();
         let adding = self.chat.clone().add_line(self.name.clone(), line);
-        let answer = async { adding.await.map_err(|error| error.to_string()) };
-        AtomicResponse::new(Box::pin(wrap_future(answer.in_current_span())))
+        context.atomic(async { adding.await.map_err(|error| error.to_string()) })
     }
 }
