@@ -77,7 +77,7 @@ def _read_script(script: str) -> bytes:
     try:
         return Path(script).read_bytes()
     except OSError as error:
-        advice = "give a Python file; the cluster's commands are those of the program `starling`"
+        advice = "pass a Python file; to manage a cluster, use the `starling` command"
         print(f"python -m starling: cannot read {script!r}: {error.strerror}: {advice}", file=sys.stderr)
         sys.exit(2)
 

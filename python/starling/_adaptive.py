@@ -202,5 +202,5 @@ def _setting(name: str, given: float | str | None, default: float) -> float:
         given = config.user_setting(f"distributed.adaptive.{name.replace('_', '-')}")
     value = default if given is None else seconds(given)
     if value is None or not 0 < value < UNBOUNDED:
-        raise ValueError(f"{name} is {given!r}: give a finite value above 0")
+        raise ValueError(f"{name} is {given!r}: pass a finite value above 0")
     return value

@@ -97,7 +97,7 @@ def performance_report(
     True
     """
     if storage_options or "://" in os.fspath(filename):
-        raise ValueError("a report is written to a local file: give a path, and upload the file afterwards")
+        raise ValueError("a report is written to a local file: pass a path, and upload the file afterwards")
     from starling._diagnostics import report_profile
 
     session, path, began = (client or get_client())._session, os.path.abspath(filename), time.time()

@@ -178,7 +178,7 @@ class Client(
             # Runners and other libraries' cluster managers have this attribute.
             address = getattr(address, "scheduler_address", address)
         if address is not None and not isinstance(address, (str, Cluster)):
-            raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
+            raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: pass a node's address")
         if not target:
             connecting.refuse_web_link(address)
         options = connecting.cluster_options(options)
@@ -617,7 +617,7 @@ def _warn_of_second_cluster() -> None:
         warnings.warn(
             f"Client() starts another local cluster, and the one at {earlier.cluster.scheduler_address} keeps its "
             "processes and memory. To go back to it, close the new client and call starling.get_client(). "
-            "If you want both, give set_as_default=False.",
+            "If you want both, pass set_as_default=False.",
             UserWarning,
             stacklevel=3,
         )

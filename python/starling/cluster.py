@@ -274,9 +274,9 @@ class Cluster(event_loop.LoopOwner):
             if size is None:
                 continue
             if not size >= 0:
-                raise ValueError(f"the size in {unit} is {size}: give at least 0")
+                raise ValueError(f"the size in {unit} is {size}: pass at least 0")
             if not per_worker:
-                raise ValueError(f"this cluster does not know the {unit} of a worker: give a number of workers")
+                raise ValueError(f"this cluster does not know the {unit} of a worker: pass a number of workers")
             counts.append(rounded(min(size / (per_worker * self._workers_per_job), UNBOUNDED)))
         return counts
 
@@ -293,9 +293,11 @@ class Cluster(event_loop.LoopOwner):
 
     def _check_capacity(self, jobs: int) -> None:
         if jobs >= UNBOUNDED:
-            raise ValueError("this size is too large: give a finite one")
+            raise ValueError("this size is too large: pass a finite number")
         if jobs > self._jobs_max:
-            raise ValueError(f"this cluster has room for {self._jobs_max * self._workers_per_job} workers: give fewer")
+            raise ValueError(
+                f"this cluster has room for {self._jobs_max * self._workers_per_job} workers: request fewer"
+            )
 
     @awaitable
     def wait_for_workers(self, n_workers: int, timeout: float | str | None = None) -> None:
@@ -550,7 +552,7 @@ def _listen_options(host: str | None, interface: str | None, port: int, dashboar
     if with_port := re.fullmatch(r"([^:]*|\[.*\]):(\d+)", host):
         host, port = with_port[1], int(with_port[2])
     if not 0 <= port < 2**16:
-        raise ValueError(f"the scheduler's port is {port}: give one up to 65535, or 0 for any")
+        raise ValueError(f"the scheduler's port is {port}: pass a number up to 65535, or 0 for any free port")
     host = host.strip("[]") or "0.0.0.0"
     options = [f"--port={port}", f"--interface={interface}" if interface else f"--host={ip_to_listen_on(host)}"]
     if dashboard is None or dashboard is False:

@@ -75,11 +75,11 @@ class Datasets(MutableMapping[str, Any]):
         """
         encoded = shared_names.encode(name)
         if isinstance(name, str) and name.startswith((*dataset_names.RESERVED_PREFIXES, shared_names.PREFIX)):
-            raise ValueError(f"the name {name!r} is reserved: give one that does not begin with 'starling.'")
+            raise ValueError(f"the name {name!r} is reserved: choose a name that does not begin with 'starling.'")
         pieces, outputs = dump_with_futures(value, self._session, first=1)
         if name in self:
             if not override:
-                raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
+                raise KeyError(f"the data set {name!r} exists already: pass override=True, or another name")
             self._unpublish(name)
         share = f"{_share_prefix(encoded)}.{uuid.uuid4().hex}"
         # Pickle ignores a surplus buffer, and so do earlier releases.

@@ -447,7 +447,7 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
     """
     futures = futures_of(list(fs) if isinstance(fs, Iterator) else fs)
     if return_when not in ("ALL_COMPLETED", "FIRST_COMPLETED"):
-        raise ValueError(f"return_when is {return_when!r}: give 'ALL_COMPLETED' or 'FIRST_COMPLETED'")
+        raise ValueError(f"return_when is {return_when!r}: pass 'ALL_COMPLETED' or 'FIRST_COMPLETED'")
     count = len(futures) if return_when == "ALL_COMPLETED" else min(1, len(futures))
     if futures and futures[0].client.asynchronous:
         return _wait_async(futures, timeout, count)  # type: ignore[return-value]
@@ -579,7 +579,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             A :class:`Future` or an :class:`ActorFuture`.
         """
         if not isinstance(getattr(future, "_task", None), Task):
-            raise TypeError(f"a {type(future).__qualname__} is not a future: give what client.submit returns")
+            raise TypeError(f"a {type(future).__qualname__} is not a future: pass what client.submit returns")
         self._session = future._task._session
         pending, completed, lock, wakers = self.futures, self.queue, self.lock, self._wakers
         # The caller may release its future meanwhile.

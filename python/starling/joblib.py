@@ -46,7 +46,7 @@ class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """The number of concurrent calls: the cluster's thread count, unless `n_jobs` is 1."""
         if n_jobs == 0:
-            raise ValueError("n_jobs is 0: give -1 for the whole cluster")
+            raise ValueError("n_jobs is 0: pass -1 for the whole cluster")
         if n_jobs == 1:
             return 1
         with event_loop.blocking():

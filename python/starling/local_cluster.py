@@ -170,7 +170,7 @@ class LocalCluster(Cluster):
             )
         workers = 1 if n_workers is None else n_workers
         if workers < 0:
-            raise ValueError(f"n_workers is {n_workers}: give at least 0")
+            raise ValueError(f"n_workers is {n_workers}: pass at least 0")
         if threads_per_worker is not None and threads_per_worker < 1:
             raise ValueError(f"threads_per_worker is {threads_per_worker}: a worker needs at least one")
         arguments = ["--threads", str(threads_per_worker or 0)]

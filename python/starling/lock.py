@@ -275,7 +275,7 @@ class Semaphore(_Leased):
         loop: object = None,
     ) -> None:
         if max_leases < 1:
-            raise ValueError(f"max_leases is {max_leases}: give at least 1")
+            raise ValueError(f"max_leases is {max_leases}: pass at least 1")
         super().__init__(name, client)
         self._leases: int = max_leases
 

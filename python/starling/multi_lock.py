@@ -64,7 +64,7 @@ class MultiLock(_Holdable):
         """
         names = sorted(set(map(str, self.names)))
         if not 0 <= (num_locks or 0) <= len(names):
-            raise ValueError(f"num_locks is {num_locks}: give a number from 1 to {len(names)}")
+            raise ValueError(f"num_locks is {num_locks}: pass a number from 1 to {len(names)}")
         locks = [Lock(f"multi-lock/{name}", self.client) for name in names]
         return self._run(self._acquire, locks, num_locks or len(locks), deadline(timeout if blocking else 0))
 

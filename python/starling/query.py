@@ -90,7 +90,7 @@ class Query:
         from starling._sql.statements import only_reads
 
         if not isinstance(sql, str):
-            raise TypeError(f"the query is a {type(sql).__qualname__}: give a string")
+            raise TypeError(f"the query is a {type(sql).__qualname__}: pass a string")
         files = {name: locations_of(name, given) for name, given in tables.items() if not is_frame(given)}
         request: dict[str, object] = {"sql": sql, "tables": files, "destination": "by_size"}
         if directory := _working_directory():

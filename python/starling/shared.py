@@ -278,7 +278,7 @@ class Queue(_Shared):
         """
         if batch:
             if batch is not True and timeout is not None:
-                raise NotImplementedError("a batch of a given size has no timeout: give batch=True, or no timeout")
+                raise NotImplementedError("a batch of a given size has no timeout: pass batch=True, or no timeout")
             return (
                 self._get_batch(batch)
                 if is_awaited(self._resolved_client())

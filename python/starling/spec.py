@@ -34,7 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         parser.error(f"the specification cannot be read: {error}")
     spec = {0: spec} if isinstance(spec, dict) and "cls" in spec else spec
     if not isinstance(spec, dict) or not all(isinstance(entry, dict) and "cls" in entry for entry in spec.values()):
-        parser.error("the specification names no class: give it under the key cls")
+        parser.error("the specification names no class: add one under the key cls")
     asyncio.run(_serve(spec, options.args))
 
 

@@ -90,7 +90,7 @@ class SSHCluster(Cluster):
         silence_logs: object = None,
     ) -> None:
         if not hosts or isinstance(hosts, str):
-            raise ValueError(f"hosts is {hosts!r}: give a list, with the scheduler's machine first")
+            raise ValueError(f"hosts is {hosts!r}: pass a list, with the scheduler's machine first")
         if worker_class.removeprefix("dask.") not in ("distributed.Nanny", "distributed.Worker"):
             raise ValueError(f"there is no worker class {worker_class}: set workers up with a WorkerPlugin")
         refuse_certificates(security)
@@ -104,7 +104,7 @@ class SSHCluster(Cluster):
         workers = dict(worker_options or {})
         count = workers.pop("n_workers", 1)
         if not isinstance(count, int) or count < 1:
-            raise ValueError(f"n_workers is {count!r}: give an integer of at least 1")
+            raise ValueError(f"n_workers is {count!r}: pass an integer of at least 1")
         # The arguments that no option stands for travel as settings, which other users cannot read.
         overrides = keywords.worker_settings({name: workers.pop(name) for name in _SETTINGS & workers.keys()})
         env = {name: str(value) for name, value in (workers.pop("env", None) or {}).items()}
@@ -211,7 +211,9 @@ def _for_each_host(option: str, value: Any, count: int) -> Sequence[Any]:
     if not isinstance(value, (list, tuple)):
         return [value] * count
     if len(value) != count:
-        raise ValueError(f"{option} has {len(value)} entries for {count} hosts: give one for each host, or no list")
+        raise ValueError(
+            f"{option} has {len(value)} entries for {count} hosts: pass one for each host, or a single value"
+        )
     return value
 
 
@@ -226,7 +228,7 @@ def _join_amounts(value: Any) -> Any:
 
 def _scheduler_arguments(options: SchedulerOptions) -> list[str]:
     if options.interface and (options.host or options.port):
-        raise ValueError("scheduler_options has an interface with a host or port: give its IP address as the host")
+        raise ValueError("scheduler_options has an interface with a host or port: pass its IP address as the host")
     binding = {"interface": options.interface} if options.interface else {"host": options.host or "0.0.0.0"}
     dashboard = {"dashboard_address": options.dashboard_address, "no_dashboard": options.dashboard_address is None}
     return _arguments({"role": "scheduler", "no_data_dir": True, "port": options.port, **binding, **dashboard})
@@ -246,5 +248,5 @@ def _reachable_address(scheduler: RemoteNode) -> str:
             return unparse_host_port(*connection.getpeername()[:2])
     raise RuntimeError(
         f"the scheduler does not answer at {', '.join(starmap(unparse_host_port, candidates))}: "
-        "give scheduler_options a port that the firewall lets through"
+        "set an open port in scheduler_options"
     )

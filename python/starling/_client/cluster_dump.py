@@ -32,7 +32,7 @@ def dump(
 ) -> None:
     """Writes the state, from this process or from the one that emulates Dask's scheduler."""
     if format not in _SUFFIXES:
-        raise ValueError(f"Unsupported format {format!r}: give 'msgpack' or 'yaml'")
+        raise ValueError(f"Unsupported format {format!r}: pass 'msgpack' or 'yaml'")
     library = _import_serializer(format)
     excluded = {exclude} if isinstance(exclude, str) else set(exclude)
     state = _to_plain(_StateCollector(client, excluded).collect())
@@ -52,7 +52,7 @@ def _import_serializer(format: str) -> ModuleType:
     except ImportError:
         package = _PACKAGES[format]
         other_format = "yaml" if format == "msgpack" else "msgpack"
-        raise ImportError(f"this format needs {package}: install it, or give format={other_format!r}") from None
+        raise ImportError(f"this format needs {package}: install it, or pass format={other_format!r}") from None
 
 
 class _StateCollector:
@@ -154,7 +154,7 @@ def _make_writer(url: str, storage_options: dict[str, Any]) -> Callable[[bytes],
             import fsspec
         except ImportError:
             if "://" in url:
-                raise ImportError("writing to a URL needs fsspec: install it, or give a path") from None
+                raise ImportError("writing to a URL needs fsspec: install it, or pass a path") from None
             file = open(url, "wb")  # noqa: SIM115
         else:
             file = fsspec.open(url, "wb", **storage_options)

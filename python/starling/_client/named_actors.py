@@ -55,7 +55,7 @@ def stop(client: Client, name: str) -> bool:
 
 def _dataset_name(name: str) -> str:
     if not isinstance(name, str) or not 0 < len(name.encode()) <= _NAME_BYTES_MAX:
-        raise ValueError(f"the name of an actor is {name!r}: give a string of 1 to {_NAME_BYTES_MAX} bytes")
+        raise ValueError(f"the name of an actor is {name!r}: pass a string of 1 to {_NAME_BYTES_MAX} bytes")
     return ACTOR_PREFIX + name
 
 

@@ -39,7 +39,7 @@ class CodeOptions(NamedTuple):
         source = _setting("environment") if environment is None else environment
         source = {True: requirements.INSTALLED, False: None}.get(_BOOLEANS.get(str(source).lower()), source)  # type: ignore[arg-type]
         if source is not None and not isinstance(source, str | os.PathLike):
-            raise TypeError(f"the environment is {source!r}: give 'installed', or the path of a lock file")
+            raise TypeError(f"the environment is {source!r}: pass 'installed', or the path of a lock file")
         return cls(
             _sends_modules() if send_modules is None else bool(send_modules),
             send_modules is None,

@@ -38,7 +38,7 @@ def describe(source: str | os.PathLike[str]) -> Environment:
             files, local = _requirements(_read(path))
         else:
             raise ValueError(
-                f"the environment is {str(source)!r}: give 'installed', or the path of a uv.lock, pylock.toml or "
+                f"the environment is {str(source)!r}: pass 'installed', or the path of a uv.lock, pylock.toml or "
                 "requirements.txt"
             )
     if local:
@@ -108,7 +108,7 @@ def _installed_versions() -> tuple[dict[str, str], list[str]]:
     if variants:
         warnings.warn(
             f"workers may get other builds of {', '.join(sorted(variants))}, since the index of these is unknown: to "
-            "get the same, give a lock file as the environment",
+            "get the same, pass a lock file as the environment",
             stacklevel=5,
         )
     return {"installed.txt": _lines(sorted(required)), "optional.txt": _lines(sorted(optional))}, local

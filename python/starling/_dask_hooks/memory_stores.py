@@ -14,7 +14,7 @@ from starling._dask_compat import patching
 from starling._dask_hooks.scheduler import computes_on_cluster
 
 _REFUSAL: Final = (
-    "a distributed scheduler cannot write to a Zarr store in this process's memory: give `to_zarr` a path or a URL, or "
+    "a distributed scheduler cannot write to a Zarr store in this process's memory: pass `to_zarr` a path or a URL, or "
     "compute it within dask.config.set(scheduler='threads')"
 )
 _postponed_targets: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()

@@ -263,14 +263,14 @@ def _handle(subscription: _Subscription, page: list[Any]) -> None:
 def _print(event: Event) -> None:
     call: dict[str, Any] = event[1] if isinstance(event[1], dict) and "args" in event[1] else {"args": [event[1]]}
     if StandIn.is_used and not (isinstance(call["args"], list | tuple) and call.get("file") in (None, 1, 2)):
-        raise TypeError("this event cannot be printed: give a tuple as `args`, and 1 or 2 as `file`")
+        raise TypeError("this event cannot be printed: pass a tuple as `args`, and 1 or 2 as `file`")
     file = sys.stderr if call.get("file") == 2 else sys.stdout
     print(*call["args"], sep=call.get("sep"), end=call.get("end"), file=file, flush=bool(call.get("flush")))
 
 
 def _warn(event: Event) -> None:
     if StandIn.is_used and isinstance(event[1], dict) and "message" not in event[1]:
-        raise TypeError("this event is not a warning: give a string, or a dict with a `message`")
+        raise TypeError("this event is not a warning: pass a string, or a dict with a `message`")
     call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
     if isinstance(call.get("once"), str):
         if call["once"] in _fallbacks.warned_subjects:

@@ -176,7 +176,7 @@ class _Watcher:
                 (task_states, delay), outlook = self._describe_suspended(idle["suspended"]), "this may be a deadlock"
             for state in states:
                 yield _Stall(
-                    task_states + state, f"{state}, and {task_states}: {outlook}; give a timeout to limit it", delay
+                    task_states + state, f"{state}, and {task_states}: {outlook}; pass a timeout to limit it", delay
                 )
 
     def _advice(self) -> str:

@@ -48,9 +48,9 @@ class MemorySampler:
     ) -> _Recording:
         """Returns a context manager, for `with` or `async with`, that records a measure at this interval."""
         if measure not in _MEASURES:
-            raise ValueError(f"measure is {measure!r}: give one of {', '.join(_MEASURES)}")
+            raise ValueError(f"measure is {measure!r}: pass one of {', '.join(_MEASURES)}")
         if not (period := seconds(interval) or 0) > 0:
-            raise ValueError(f"interval is {interval!r}: give a duration above 0")
+            raise ValueError(f"interval is {interval!r}: pass a duration above 0")
         session = (client or open_clients.get())._session
         return _Recording(self, label or str(uuid.uuid4()), session, measure, period)
 

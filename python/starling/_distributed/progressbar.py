@@ -121,7 +121,7 @@ class MultiProgressBar(ProgressBar):
         **kwargs: Any,
     ) -> None:
         if not callable(group_by) and group_by not in (None, "prefix"):
-            raise ValueError(f"group_by is {group_by!r}: give 'prefix' or a function")
+            raise ValueError(f"group_by is {group_by!r}: pass 'prefix' or a function")
         super().__init__(keys, scheduler, interval, complete)
         self.group_by = group_by if callable(group_by) else importlib.import_module("dask.utils").key_split
         self._groups = {key: self.group_by(key) for key in self.keys}

@@ -31,7 +31,7 @@ class Serialize:
 def register_serialization(cls: type, serialize: Function, deserialize: Function) -> None:
     """Sends instances of a class as `serialize(value) -> (header, frames)`, for `deserialize(header, frames)`."""
     if isinstance(cls, str):
-        raise TypeError(f"{cls!r} is not a class: give the class, or use dask_serialize.register_lazy")
+        raise TypeError(f"{cls!r} is not a class: pass the class, or use dask_serialize.register_lazy")
     dask_serialize.register(cls, serialize)
     dask_deserialize.register(cls, deserialize)
 
@@ -96,7 +96,7 @@ def serialize(
     `iterate_collection` cannot matter: registered serializers apply at any depth.
     """
     if on_error not in ("message", "raise"):
-        raise ValueError(f"on_error is {on_error!r}: give 'message' or 'raise'")
+        raise ValueError(f"on_error is {on_error!r}: pass 'message' or 'raise'")
     value, cause = x.data if isinstance(x, Serialize) else x, None
     for name in filter(_families.__contains__, ("dask", "pickle") if serializers is None else serializers):
         try:

@@ -61,9 +61,9 @@ def parse_ports(port: int | str | Collection[int] | None) -> list[int] | list[No
     if isinstance(port, str) and ":" in port:
         first, last = map(int, port.split(":"))
         if last <= first:
-            raise ValueError(f"{port!r} is not a range of ports: give the lower port first")
+            raise ValueError(f"{port!r} is not a range of ports: pass the lower port first")
         return list(range(first, last + 1))
     ports = [int(port)] if isinstance(port, (int, str)) else list(port)
     if not all(isinstance(each, int) for each in ports):
-        raise TypeError(f"{port!r} is not a collection of ports: give integers")
+        raise TypeError(f"{port!r} is not a collection of ports: pass integers")
     return ports

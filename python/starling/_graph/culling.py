@@ -39,5 +39,5 @@ def _named_actors(graph: TaskGraph, actors: object) -> set[Key]:
     items: Any = actors if isinstance(actors, (list, tuple, set)) else [actors]
     keys = set(flatten([each.__dask_keys__() if is_dask_collection(each) else each for each in items]))
     if missing := keys - graph.nodes.keys():
-        raise KeyError(f"the graph has no task {missing.pop()!r} for an actor: give optimize_graph=False")
+        raise KeyError(f"the graph has no task {missing.pop()!r} for an actor: pass optimize_graph=False")
     return set(map(graph.resolve, keys))

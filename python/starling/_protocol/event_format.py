@@ -29,7 +29,7 @@ def topics_of(topic: str | Iterable[str]) -> list[str]:
     topics = [topic] if isinstance(topic, str) else list(topic)
     for name in topics:
         if not isinstance(name, str) or not 0 < len(name.encode()) <= _TOPIC_BYTES_MAX:
-            raise ValueError(f"{name!r} is not a topic: give a string of 1 to {_TOPIC_BYTES_MAX} bytes")
+            raise ValueError(f"{name!r} is not a topic: pass a string of 1 to {_TOPIC_BYTES_MAX} bytes")
     return topics
 
 

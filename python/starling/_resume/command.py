@@ -83,7 +83,7 @@ def _prepare_job(options: dict[str, str]) -> None:
     if "--resume" not in options:
         _fail(f"{next(iter(options))} needs --resume DIR")
     if not _names_program(sys.argv[1:]):
-        _fail("give a script, -m MODULE or -c CODE after the options of --resume DIR")
+        _fail("pass a script, -m MODULE or -c CODE after the options of --resume DIR")
     has_ranks = _is_one_of_several_ranks()
     job_options = Options(
         options["--resume"],

@@ -157,7 +157,7 @@ class JournalRun:
         try:
             yield
         except OSError as error:
-            advice = "give a folder that this program and its workers can write to"
+            advice = "use a folder that this program and its workers can write to"
             raise ResumeError(f"the journal {self.root.location} cannot be used ({error}): {advice}") from error
 
     def _acquire_lease(self) -> Lease:
@@ -278,7 +278,7 @@ class JournalRun:
         if other is not None and not self.options.resume_anyway:
             raise ResumeError(
                 f"the journal {self.root.location} belongs to an unfinished job of {other.translate(CONTROL_ESCAPES)}, "
-                f"and not of {self.program.name}: give another folder, or use --resume-anyway (resume_anyway=True) if "
+                f"and not of {self.program.name}: pass another folder, or use --resume-anyway (resume_anyway=True) if "
                 "the program was renamed, or --start-over (start_over=True) to discard that job"
             )
 
@@ -582,7 +582,7 @@ def _parse_limit(option: int | str | None) -> int | None:
     limit = parse_bytes(option) if isinstance(option, str) else option
     # Unlike `limit < 1`, this comparison also refuses NaN.
     if isinstance(limit, bool) or not limit >= 1:
-        raise ValueError(f"the journal's limit is {option!r}: give a size above 0, such as '100 GB'")
+        raise ValueError(f"the journal's limit is {option!r}: pass a size above 0, such as '100 GB'")
     return limit
 
 

@@ -123,7 +123,7 @@ class Lease:
                 if is_renewed or (gives_way and name < self._name):
                     raise ResumeError(
                         f"the journal {self._root.location} is in use by process {lease.pid} on {lease.host!r}: "
-                        "wait until that run has ended, or give another folder"
+                        "wait until that run has ended, or choose another folder"
                     )
             all_seem_expired = all(seems_expired(lease) for lease in alive.values())
             timeout = short_timeout if all_seem_expired else EXPIRY_SECONDS

@@ -162,20 +162,20 @@ def _read(settings: Mapping[str, Any], key: str, parse: Callable[[Any], Any]) ->
 
 def _count(value: Any) -> int:
     if float(value) < 0:
-        raise ValueError("give at least 0")
+        raise ValueError("use a value of at least 0")
     return int(min(float(value), 2**32 - 1))
 
 
 def _fraction(value: Any) -> float:
     if not float(value) >= 0 or float(value) > 2:
-        raise ValueError("give a fraction of the memory limit, such as 0.6, or false")
+        raise ValueError("use a fraction of the memory limit, such as 0.6, or false")
     # Dask accepts a fraction above 1, with which the threshold does not act within the limit.
     return 0 if float(value) > 1 else float(value)
 
 
 def _saturation_ms(value: Any) -> int:
     if not float(value) > 0:
-        raise ValueError("give a number above 0, or inf")
+        raise ValueError("use a number above 0, or inf")
     return round(min(max((float(value) - 1) * 100, 1), _SATURATION_MS_MAX))
 
 
@@ -183,19 +183,19 @@ def milliseconds(duration: Any) -> int:
     """Converts a duration in any of Dask's spellings."""
     value = math.inf if duration == "inf" else seconds(duration) or 0
     if not value >= 0:
-        raise ValueError("give a duration of at least 0")
+        raise ValueError("use a duration of at least 0")
     return math.ceil(min(value, _SECONDS_MAX) * 1000)
 
 
 def format_resources(resources: Any) -> str:
     """Formats a mapping of amounts for `--resources`."""
     if not isinstance(resources, Mapping):
-        raise TypeError("give a mapping, such as {'GPU': 1}")
+        raise TypeError("use a mapping, such as {'GPU': 1}")
     amounts = {str(name): float(amount) for name, amount in resources.items() if amount is not None}
     if not all(0 <= amount < math.inf for amount in amounts.values()):
-        raise ValueError("give finite amounts of at least 0")
+        raise ValueError("use finite amounts of at least 0")
     if not all(name.strip() and "," not in name and "=" not in name for name in amounts):
-        raise ValueError("give each resource a name without a comma or an equals sign")
+        raise ValueError("use resource names without a comma or an equals sign")
     return ",".join(f"{name}={amount:.3f}" for name, amount in amounts.items())
 
 

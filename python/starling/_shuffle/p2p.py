@@ -59,9 +59,9 @@ def check_disk_shuffles(graph: TaskGraph, target: TargetCluster) -> None:
             return
         shuffle = _DISK_SHUFFLES[prefix]
         danger = "the shuffle method `disk` would lose the data that other machines write"
-        patching.refuse_without((shuffle.patch,), danger, f"give {shuffle.safe_option}")
+        patching.refuse_without((shuffle.patch,), danger, f"pass {shuffle.safe_option}")
         raise StarlingError(
-            f"{shuffle.event} before a client existed, so {danger}: create the client first, or give "
+            f"{shuffle.event} before a client existed, so {danger}: create the client first, or pass "
             f"{shuffle.safe_option}"
         )
 

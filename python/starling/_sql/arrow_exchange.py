@@ -49,7 +49,7 @@ class Partitions:
     @property
     def futures(self) -> list[Future]:
         if self._futures is None:
-            raise ValueError("an earlier query has released these partitions: give release=False to use them again")
+            raise ValueError("an earlier query has released these partitions: pass release=False to use them again")
         return self._futures
 
 
@@ -96,7 +96,7 @@ class CsvFiles:
     ) -> None:
         if len(delimiter) != 1 or not delimiter.isascii() or delimiter in '" \r\n':
             raise ValueError(
-                f"the delimiter is {delimiter!r}: give one ASCII character, but no quote, space or newline"
+                f"the delimiter is {delimiter!r}: pass one ASCII character other than a quote, space or newline"
             )
         if numbers := list(filter(is_number, nulls)):
             raise ValueError(f"the nulls {numbers} are numbers, which pandas matches in any spelling: leave them out")

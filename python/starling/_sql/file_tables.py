@@ -65,7 +65,7 @@ def _format_option(name: str, value: object) -> str:
         return ",".join(f"{key}:{_format_option(name, item)}" for key, item in value.items())
     if isinstance(value, (list, tuple)):
         return ",".join(_format_option(name, item) for item in value)
-    raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `starling sql --option`")
+    raise TypeError(f"option {name} is a {type(value).__qualname__}: pass a string, as for `starling sql --option`")
 
 
 def locations_of(name: str, table: object) -> list[str]:
@@ -77,12 +77,12 @@ def locations_of(name: str, table: object) -> list[str]:
     if isinstance(files, (str, os.PathLike)):
         files = [files]
     if not isinstance(files, Iterable):
-        raise TypeError(f"table {name} is a {type(files).__qualname__}: give a data frame, a path, or a list of paths")
+        raise TypeError(f"table {name} is a {type(files).__qualname__}: pass a data frame, a path, or a list of paths")
     paths = list(files)
     # In `sql(query, params={"limit": 1})` the keyword names a table, and the keys of the dict would pass for paths.
     looks_like_parameters = name in ("params", "parameters") and isinstance(files, Mapping)
     if looks_like_parameters or not all(isinstance(path, (str, os.PathLike)) for path in paths):
-        raise TypeError(f"table {name} needs paths: give parameters without a keyword, as in sql(query, [1, 2])")
+        raise TypeError(f"table {name} needs paths: pass parameters without a keyword, as in sql(query, [1, 2])")
     return [_make_absolute(os.fspath(path)) for path in paths]
 
 

@@ -82,7 +82,7 @@ def _pandas_to_arrow(name: str, frame: pandas.DataFrame) -> pyarrow.Table:
             column.cast(column.type.value_type) if pyarrow.types.is_dictionary(column.type) else column
         )
     if not columns:
-        raise ValueError(f"table {name} has no columns: give it one, or name its index")
+        raise ValueError(f"table {name} has no columns: add a column, or name its index")
     return without_views(pyarrow.table(columns))
 
 

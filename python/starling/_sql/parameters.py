@@ -21,7 +21,7 @@ def encode_parameters(parameters: Parameters) -> dict[str, object]:
     if isinstance(parameters, Mapping):
         return {name: _encode_value(name, value) for name, value in parameters.items()}
     if not isinstance(parameters, Sequence) or isinstance(parameters, (str, bytes, bytearray)):
-        raise TypeError(f"the parameters are a {type(parameters).__qualname__}: give a list or a dict of values")
+        raise TypeError(f"the parameters are a {type(parameters).__qualname__}: pass a list or a dict of values")
     return encode_parameters({str(position): value for position, value in enumerate(parameters, 1)})
 
 
@@ -77,7 +77,7 @@ def _string_and_type(name: str, value: object) -> tuple[str, str]:
         nanoseconds = value.microseconds * 1000 + getattr(value, "nanoseconds", 0)
         return f"{value.days} days {value.seconds} seconds {nanoseconds} nanoseconds", "Interval(MonthDayNano)"
     raise TypeError(
-        f"parameter {name} is a {type(value).__qualname__}: give None, a boolean, number, string, bytes, date, "
+        f"parameter {name} is a {type(value).__qualname__}: pass None, a boolean, number, string, bytes, date, "
         "datetime, timedelta, time without a zone, or a list of these"
     )
 
@@ -90,4 +90,4 @@ def _decimal_and_type(name: str, value: decimal.Decimal) -> tuple[str, str]:
         if precision <= _DECIMAL256_DIGITS_MAX:
             bits = 128 if precision <= _DECIMAL128_DIGITS_MAX else 256
             return f"{value:f}", f"Decimal{bits}({precision}, {scale})"
-    raise ValueError(f"parameter {name} is not a finite number of up to {_DECIMAL256_DIGITS_MAX} digits: give a float")
+    raise ValueError(f"parameter {name} is not a finite number of up to {_DECIMAL256_DIGITS_MAX} digits: pass a float")

@@ -19,7 +19,7 @@ _PROTOCOLS: Final = ("s3", "s3a", "gs", "gcs", "abfs", "az", "abfss")
 def encode_storage_options(options: object) -> dict[str, Any]:
     """Converts options to JSON. The engine checks their names."""
     if not isinstance(options, Mapping):
-        raise TypeError(f"storage_options is a {type(options).__qualname__}: give a dict, as for fsspec")
+        raise TypeError(f"storage_options is a {type(options).__qualname__}: pass a dict, as for fsspec")
     return {str(name): _encode_value(name, value) for name, value in options.items()}
 
 
@@ -43,7 +43,7 @@ def _encode_value(name: object, value: Any) -> Any:
         return {"pickle": cloudpickle.dumps(value).hex()}
     except Exception as error:
         kind = type(value).__qualname__
-        raise TypeError(f"{name} is a {kind}, which cannot be pickled: give its keys, or the path of a file") from error
+        raise TypeError(f"{name} is a {kind}, which cannot be pickled: pass its keys, or the path of a file") from error
 
 
 def describe_storage(options: dict[str, Any], table_options: dict[str, dict[str, Any]]) -> dict[str, Any]:

@@ -93,7 +93,7 @@ def _import_script(script: str, name: str | None) -> None:
         script_error = (
             f"the top level of {script} has failed when a worker process repeated it ({type(error).__name__}: "
             f"{str(error)[:2000]}): move what only the program itself can do under `if __name__ == '__main__':`, and "
-            "give what each worker should do once to client.run_once"
+            "pass what each worker should do once to client.run_once"
         )
         print(f"starling: a worker process cannot import {script}:", traceback.format_exc(), file=sys.stderr)
     finally:

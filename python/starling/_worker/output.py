@@ -35,7 +35,7 @@ def print(
     """
     if (to_node := events.current()).is_open:
         if file not in (None, sys.stdout, sys.stderr):
-            raise TypeError(f"clients cannot print to {file!r}: give sys.stdout or sys.stderr")
+            raise TypeError(f"clients cannot print to {file!r}: pass sys.stdout or sys.stderr")
         builtins.print(*args, sep=sep, end=end, file=(printed := io.StringIO()))
         text, options = printed.getvalue(), {"end": "", "file": 2 if file is sys.stderr else 1, "flush": bool(flush)}
         for at in range(0, len(text), TEXT_CHARACTERS_MAX):

@@ -75,7 +75,7 @@ def _repeat(execute: _Execute) -> tuple[bytes, int]:
     except (Exception, SystemExit) as error:
         raise errors.StarlingError(
             f"client.run({name}) has failed when another process of the worker repeated it "
-            f"({type(error).__name__}: {error}). Each process repeats such a call until client.restart(), so give what "
+            f"({type(error).__name__}: {error}). Each process repeats such a call until client.restart(), so pass what "
             "can be done only once to client.run_once"
         ) from error
 

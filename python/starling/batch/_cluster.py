@@ -348,5 +348,5 @@ class _SubmittedJob(JobState):
 
 def _refuse_missing_job_class(cluster_class: type) -> type[Job]:
     raise UsageError(
-        f"{cluster_class.__name__} has no batch system: give 'job_cls', or use a subclass like SLURMCluster"
+        f"{cluster_class.__name__} has no batch system: pass 'job_cls', or use a subclass like SLURMCluster"
     )

@@ -44,9 +44,9 @@ class HTCondorJob(Job):
         super().__init__(scheduler=scheduler, name=name, config_name=config_name, **base_class_kwargs)
         settings = self._job_settings
         if (disk := settings.get("disk", disk)) is None:
-            raise ValueError("the disk space of a job is missing: give it as in disk='10 GB'")
+            raise ValueError("the disk space of a job is missing: pass it as in disk='10 GB'")
         if self.job_extra_directives and not isinstance(self.job_extra_directives, Mapping):
-            raise TypeError("job_extra_directives is a list: for HTCondor give a dict, such as {'request_gpus': 1}")
+            raise TypeError("job_extra_directives is a list: for HTCondor pass a dict, such as {'request_gpus': 1}")
         self.worker_disk: int = parse_bytes(disk) if isinstance(disk, str) else int(disk)
         self._command_template = "; ".join([*filter(None, self._job_script_prologue), self._command_template])
         directives = {key: value for key, value in self._directives().items() if key not in self.job_directives_skip}
@@ -82,7 +82,7 @@ class HTCondorJob(Job):
     def job_script(self) -> str:
         """Returns the submit description."""
         if re.search(r"[\r\n]", command := _shell.with_exec(self._command_template, LAUNCHER, "")):
-            raise ValueError("HTCondor takes no line break in a command: give job_script_prologue one item for each")
+            raise ValueError("HTCondor takes no line break in a command: use one item of job_script_prologue for each")
         return self._script_template % {
             "shebang": self.shebang,
             "job_header": self._header_text(),
@@ -132,7 +132,7 @@ def quote_arguments(args: str | Iterable[str]) -> str:
 def quote_environment(env: Mapping[str, object]) -> str:
     """Quotes variables for a submit description's `Environment`, without the double quotes around them all."""
     if not isinstance(env, Mapping):
-        raise TypeError(f"the environment is a {type(env).__name__}: give a dict")
+        raise TypeError(f"the environment is a {type(env).__name__}: pass a dict")
     return " ".join(f"{name}={_quote(str(value))}" for name, value in env.items())
 
 

@@ -202,9 +202,9 @@ class Job(ProcessInterface, abc.ABC):
 
     def _set_size(self, cores: Any, memory: Any, processes: Any) -> None:
         if cores is None or memory is None:
-            raise ValueError("the size of a job is missing: give both, as in cores=8, memory='32 GB'")
+            raise ValueError("the size of a job is missing: pass both, as in cores=8, memory='32 GB'")
         if _as_count(cores) < 1:
-            raise ValueError(f"cores is {cores!r}: give an integer of at least 1")
+            raise ValueError(f"cores is {cores!r}: pass an integer of at least 1")
         cores = int(cores)
         if processes is None:
             # With Dask's default, `scale(n)` asks for as many jobs as it does there.
@@ -213,9 +213,9 @@ class Job(ProcessInterface, abc.ABC):
         self.worker_processes: int = _as_count(processes)
         self.worker_memory: int = parse_bytes(memory) if isinstance(memory, str) else int(memory)
         if self.worker_processes < 1 or self.worker_process_threads < 1:
-            raise ValueError(f"processes is {processes!r}: give an integer from 1 to cores, which is {cores}")
+            raise ValueError(f"processes is {processes!r}: pass an integer from 1 to cores, which is {cores}")
         if 0 != self.worker_memory < 2**20:
-            raise ValueError(f"memory is {self.worker_memory} bytes: give it with a unit, such as '32 GB'")
+            raise ValueError(f"memory is {self.worker_memory} bytes: pass it with a unit, such as '32 GB'")
 
     def _worker_options(self, interface: str | None) -> list[str]:
         addresses = [str(self.scheduler), *self._job_context.fallback_addresses]
@@ -323,7 +323,7 @@ class Job(ProcessInterface, abc.ABC):
         if (found := re.search(self.job_id_regexp, out)) is None:
             raise JobIdError(f"could not parse job id: {self.job_id_regexp!r} is not in the output {out!r}")
         if not found.groupdict().get("job_id"):
-            raise JobIdError(f"job_id_regexp is {self.job_id_regexp!r}: give it a 'job_id' named group")
+            raise JobIdError(f"job_id_regexp is {self.job_id_regexp!r}: add a 'job_id' named group")
         return found["job_id"]
 
     def _locate(self, output: str) -> None:

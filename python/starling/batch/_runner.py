@@ -63,7 +63,7 @@ class BaseRunner:
         loop: object = None,
     ) -> None:
         if client and not scheduler:
-            raise RuntimeError("a client needs a scheduler: give client=False too")
+            raise RuntimeError("a client needs a scheduler: also pass client=False")
         self.scheduler, self.client = scheduler, client
         self.scheduler_options, self.worker_options = dict(scheduler_options or {}), dict(worker_options or {})
         self.worker_class = class_of(worker_class or Worker)

@@ -43,7 +43,7 @@ class SLURMRunner(BaseRunner):
         self.proc_id, self.world_size, self.job_id = (int(os.environ[name]) for name in names)
         self.n_workers = self.world_size
         if not (scheduler_file := scheduler_file or (kwargs.get("scheduler_options") or {}).get("scheduler_file")):
-            raise RuntimeError("the tasks cannot find the scheduler: give a scheduler_file on a shared disk")
+            raise RuntimeError("the tasks cannot find the scheduler: pass a scheduler_file on a shared disk")
         self.scheduler_file = Path(os.fspath(scheduler_file).format(job_id=self.job_id)).absolute()
         for name in ("scheduler_options", "worker_options"):
             kwargs[name] = {**(kwargs.get(name) or {}), "scheduler_file": self.scheduler_file}
@@ -55,7 +55,7 @@ class SLURMRunner(BaseRunner):
         self.n_workers = self.world_size - len(roles)
         if self.n_workers < 1:
             raise WorldTooSmallException(
-                f"Not enough Slurm tasks: {self.world_size} leave none for a worker, so give srun -n {len(roles) + 1}"
+                f"Not enough Slurm tasks: {self.world_size} leave none for a worker, so use srun -n {len(roles) + 1}"
             )
         return roles[self.proc_id] if self.proc_id < len(roles) else Role.worker
 

@@ -217,7 +217,7 @@ class OARJob(Job):
 
     def _memory_directives(self, property_name: str | None) -> list[str]:
         if property_name is None:
-            advice = "give the site's memory_per_core_property_name, such as 'memcore', or else 'not_applicable'"
+            advice = "pass the site's memory_per_core_property_name, such as 'memcore', or else 'not_applicable'"
             warnings.warn(f"the OAR job reserves no memory: {advice}", stacklevel=3)
         if property_name in (None, "not_applicable"):
             return []
@@ -247,7 +247,7 @@ def pbs_format_bytes_ceil(n: int) -> str:
 def lsf_format_bytes_ceil(n: int, lsf_units: str = "mb") -> str:
     """A number of bytes in a site's LSF unit, rounded up."""
     if (power := "kmgtpez".find(lsf_units[0].lower()) + 1) == 0:
-        raise ValueError(f"lsf_units is {lsf_units!r}: give a unit such as 'kb', 'mb' or 'gb'")
+        raise ValueError(f"lsf_units is {lsf_units!r}: pass a unit such as 'kb', 'mb' or 'gb'")
     return str(math.ceil(n / 1000**power))
 
 

@@ -51,7 +51,7 @@ class Settings:
         """Like :meth:`get` for a list or a dict, which is copied."""
         value = self.get(name, argument, former_argument) or ()
         if isinstance(value, str):
-            raise TypeError(f"{name} is a string: give a list, such as [{value!r}]")
+            raise TypeError(f"{name} is a string: pass a list, such as [{value!r}]")
         return dict(value) if isinstance(value, Mapping) else list(value)
 
 
@@ -63,7 +63,7 @@ def refuse_unknown(options: Iterable[str], job_class: type) -> NoReturn:
     known = {parameter.name for parameter in parameters if parameter.default is not parameter.empty}
     known -= {unknown, "scheduler", *_FORMER_NAMES.values()} - {"project"}
     if unknown in ("host", "port", "dashboard_address"):
-        advice = f"give it through 'scheduler_options', as {{{unknown!r}: ...}}"
+        advice = f"pass it through 'scheduler_options', as {{{unknown!r}: ...}}"
     elif similar := difflib.get_close_matches(unknown, known, 1):
         advice = f"did you mean {similar[0]}?"
     else:

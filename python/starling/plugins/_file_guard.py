@@ -323,7 +323,7 @@ class FileGuard:
         has_data = stat.S_ISREG(status.st_mode) and status.st_size > 0 and not target.startswith(_KERNEL_FOLDERS)
         if has_data or operation != "truncate":
             raise errors.StarlingError(
-                f"it would {operation} {target}, which tasks may have written: give that step to client.run_once"
+                f"it would {operation} {target}, which tasks may have written: pass that step to client.run_once"
             )
 
     def _is_protected(self, entry: _Entry | None, status: os.stat_result) -> bool:

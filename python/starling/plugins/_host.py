@@ -117,7 +117,7 @@ def _explain_failure(registration: _Registration, problem: str) -> str:
         folder = _executions.folder_of(registration.worker, registration.id)
         if _executions.has_succeeded(folder):
             problem += (
-                ". Each process of a worker repeats it, so give what can be done only once to a NannyPlugin, or to "
+                ". Each process of a worker repeats it, so pass what can be done only once to a NannyPlugin, or to "
                 "client.run_once"
             )
             with open(os.path.join(folder, _REPETITION_ERROR), "w", errors="replace") as file:

@@ -101,7 +101,7 @@ class Preload(NamedTuple):
 def _path_of(script: str) -> str | None:
     """The absolute path, if the script is a file."""
     if script.startswith(("http://", "https://")):
-        raise ValueError("workers do not download a preload: give a file, a module, or the source code")
+        raise ValueError("workers do not download a preload: pass a file, a module, or the source code")
     if not script.endswith(".py") or "\n" in script:
         return None
     if not os.path.isfile(path := os.path.abspath(os.path.expanduser(script))):

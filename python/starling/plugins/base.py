@@ -153,7 +153,7 @@ class Environ(NannyPlugin):
         self.environ = {name: str(value) for name, value in (environ or {}).items()}
         for name, value in self.environ.items():
             if not name or "=" in name or "\0" in name + value or len(os.fsencode(name + value)) > _VARIABLE_BYTES_MAX:
-                raise ValueError(f"{name!r} cannot be set: give a name without '=', no NUL, and at most 120 KiB")
+                raise ValueError(f"{name!r} cannot be set: pass a name without '=', no NUL, and at most 120 KiB")
 
 
 def is_kind(plugin: object, kind: str) -> bool:

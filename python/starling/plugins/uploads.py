@@ -110,7 +110,7 @@ class UploadFile(_Upload):
         if extension not in _ARCHIVES:
             return [stem] if extension == ".py" else []
         if not zipfile.is_zipfile(target):
-            raise ValueError(f"{self.filename} is not a ZIP archive: give load=False to only copy it")
+            raise ValueError(f"{self.filename} is not a ZIP archive: pass load=False to only copy it")
         _add_to_path(target)
         # A new importer reads the archive's directory, which `iter_modules` expects to be cached.
         sys.path_importer_cache.pop(target, None)
@@ -162,7 +162,7 @@ class UploadDirectory(_Upload):
         import zipfile
 
         if mode not in ("all", "scheduler", "workers"):
-            raise ValueError(f"mode is {mode!r}: give 'all', 'scheduler' or 'workers'")
+            raise ValueError(f"mode is {mode!r}: pass 'all', 'scheduler' or 'workers'")
         path, data = os.path.expanduser(path), io.BytesIO()
         with zipfile.ZipFile(data, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
             for file in _files_in(path, {*skip_words, "__pycache__"}):

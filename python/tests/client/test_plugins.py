@@ -129,7 +129,7 @@ def test_a_plugin_that_fails_is_not_kept(client: Client, setup: Any, error: type
 
 
 def test_invalid_arguments_have_helpful_errors(client: Client) -> None:
-    with pytest.raises(TypeError, match="give an instance"):
+    with pytest.raises(TypeError, match="pass an instance"):
         client.register_plugin(WorkerPlugin)
     with pytest.raises(TypeError, match="derive it from WorkerPlugin"):
         client.register_plugin(print)

@@ -114,14 +114,14 @@ def test_arguments_take_precedence_over_the_configuration() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"memory": None}, "give both"),
+        ({"memory": None}, "pass both"),
         ({"memory": 16}, "with a unit"),
         ({"processes": 3}, "from 1 to cores"),
         ({"walltime": "1 hour"}, "not a wall time"),
         ({"walltime": "1h"}, "not a wall time"),
         ({"wall_time": "10"}, "did you mean walltime"),
         ({"queue": "long\necho"}, "line break"),
-        ({"job_script_prologue": "module load x"}, "give a list"),
+        ({"job_script_prologue": "module load x"}, "pass a list"),
     ],
 )
 def test_invalid_options_have_helpful_errors(options: dict[str, Any], message: str) -> None:

@@ -144,7 +144,7 @@ def test_a_graceful_close_hands_results_over_and_plugins_see_it() -> None:
 def test_bad_arguments_are_refused_and_unused_ones_warn(tmp_path: Path) -> None:
     with pytest.raises(TypeError, match="Worker has no option threads"):
         Worker("127.0.0.1:1", threads=1)
-    with pytest.raises(ValueError, match="give its address"):
+    with pytest.raises(ValueError, match="pass its address"):
         Nanny()
     with pytest.warns(UserWarning, match="The argument data has no effect"):
         Worker("127.0.0.1:1", data={"x": 1}, protocol="tcp://", silence_logs=True)

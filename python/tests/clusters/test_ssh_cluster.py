@@ -132,7 +132,7 @@ def test_an_unknown_host_key_is_rejected(options: Options) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"hosts": HOST}, "give a list"),
+        ({"hosts": HOST}, "pass a list"),
         ({"hosts": ["-V"]}, "not a host"),
         ({"connect_options": {"password": "x"}}, "use a key"),
         ({"connect_options": [{}, {}]}, "one for each host"),

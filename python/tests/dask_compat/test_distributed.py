@@ -154,7 +154,7 @@ def test_an_unmodified_script_runs(tmp_path: Path, start: list[str]) -> None:
 
 @pytest.mark.parametrize(
     ("arguments", "code", "text"),
-    [([], 2, "usage:"), (["status"], 2, "give a Python file"), (["-c", "1 / 0"], 1, 'last):\n  File "<string>"')],
+    [([], 2, "usage:"), (["status"], 2, "pass a Python file"), (["-c", "1 / 0"], 1, 'last):\n  File "<string>"')],
 )
 def test_invalid_arguments_are_explained(tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
     completed = run_by_starling(tmp_path, *arguments)

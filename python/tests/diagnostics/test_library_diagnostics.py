@@ -71,7 +71,7 @@ def test_a_memory_sampler_sees_results(client: Client) -> None:
     assert frame.index[0].total_seconds() == 0
     assert frame["results"].iloc[0] < 40_000_000 <= frame["results"].max()
     assert frame["process"].max() >= 40_000_000
-    with pytest.raises(ValueError, match="give one of process"):
+    with pytest.raises(ValueError, match="pass one of process"):
         sampler.sample(client=client, measure="all")
 
 

@@ -108,7 +108,7 @@ def test_a_view_keeps_its_parameters(client: Client) -> None:
         ("SELECT ?, ?", [1], r"placeholder \$2 has no value"),
         ("SELECT '?'", [1], "parameter 1 has no placeholder"),
         ("SELECT ?, $1", [1], "use one kind"),
-        ("SELECT ?", "a", "give a list or a dict"),
+        ("SELECT ?", "a", "pass a list or a dict"),
         ("SELECT ?", [object()], "parameter 1 is a object"),
         ("SELECT ?", [10**80], "up to 76 digits"),
     ],
@@ -120,7 +120,7 @@ def test_invalid_parameters_are_rejected(client: Client, query: str, parameters:
 
 def test_every_keyword_is_a_table(client: Client, posts: str) -> None:
     assert first_column(client, "SELECT count(*) FROM parameters", parameters=posts) == [3]
-    with pytest.raises(TypeError, match="give parameters without a keyword"):
+    with pytest.raises(TypeError, match="pass parameters without a keyword"):
         first_column(client, "SELECT ?", params=[1])
 
 

@@ -17,7 +17,7 @@ ISOLATED = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo u
 def test_a_table_does_not_show_its_storage_options() -> None:
     table = Table("s3://bucket/t", format="csv", storage_options={"secret": "hidden"})
     assert repr(table) == "Table('s3://bucket/t', storage_options=..., format='csv')"
-    with pytest.raises(TypeError, match="storage_options is a str: give a dict"):
+    with pytest.raises(TypeError, match="storage_options is a str: pass a dict"):
         Table("s3://bucket/t", storage_options="hidden")
 
 

@@ -285,7 +285,7 @@ def test_a_worker_that_does_not_know_environments_refuses_the_call() -> None:
 @pytest.mark.parametrize(
     ("name", "text", "message"),
     [
-        ("environment.yml", "", "give 'installed', or the path"),
+        ("environment.yml", "", "pass 'installed', or the path"),
         ("uv.lock", "", "needs the file .*pyproject.toml"),
         ("requirements.txt", "-r https://a:b@host/more.txt", r"another file \(-r https://\*+@host"),
         ("requirements.txt", "starling-cluster[dask]", "have extras"),

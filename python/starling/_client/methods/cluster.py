@@ -118,7 +118,7 @@ class ClusterMethods(ClientBase):
         >>> client.wait_for_workers(2, timeout="5 minutes")
         """
         if not isinstance(n_workers, int) or n_workers < 1:
-            raise ValueError(f"n_workers is {n_workers}: give at least 1, as an integer")
+            raise ValueError(f"n_workers is {n_workers}: pass an integer of at least 1")
         request = stalls.workers_request(self._session, n_workers, timeout)
         try:
             request.send_and_wait(deadline(timeout)())
@@ -335,7 +335,7 @@ class ClusterMethods(ClientBase):
         """
         _refuse_workers(workers)
         if n is not None and n < 1:
-            raise ValueError(f"n is {n}: give at least 1")
+            raise ValueError(f"n is {n}: pass at least 1")
         tasks = [future._task for future in futures_of(futures)]
         self._session.deferrals.wait_until_sent(tasks)
         self._session.rpc("replicate", tasks=[task.number for task in tasks], copies=n)
@@ -439,4 +439,4 @@ def _path(keys: str | Iterable[str]) -> list[str]:
 
 def _refuse_workers(workers: object) -> None:
     if workers is not None:
-        raise ValueError("the scheduler chooses where results go: leave out workers, or give it to scatter or submit")
+        raise ValueError("the scheduler chooses where results go: omit workers, or pass it to scatter or submit")

@@ -82,7 +82,7 @@ class LogMethods(PluginMethods):
         (..., 'the disk is full')
         """
         if not callable(handler):
-            raise TypeError(f"the handler is {handler!r}: give a function that takes an event")
+            raise TypeError(f"the handler is {handler!r}: pass a function that takes an event")
 
         def handle(event: events.Event) -> None:
             if inspect.isawaitable(result := handler(event)):

@@ -66,7 +66,7 @@ class PluginMethods(ClientBase):
         {'tcp://...': {'status': 'OK'}, ...}
         """
         if isinstance(plugin, type):
-            raise TypeError(f"{plugin.__qualname__} is a class: give an instance of it")
+            raise TypeError(f"{plugin.__qualname__} is a class: pass an instance of it")
         if type(plugin).__module__.startswith("distributed.") and type(plugin).__name__ in _NEED_DASK:
             raise TypeError(f"this {type(plugin).__name__} needs Dask's own workers: import it from starling")
         if is_kind(plugin, "SchedulerPlugin"):
@@ -80,7 +80,7 @@ class PluginMethods(ClientBase):
         id = uuid.uuid4().hex
         name = name or getattr(plugin, "name", None) or f"{type(plugin).__name__}-{id}"
         if not isinstance(name, str):
-            raise TypeError(f"the plugin's name is {name!r}: give a string")
+            raise TypeError(f"the plugin's name is {name!r}: pass a string")
         is_idempotent = bool(getattr(plugin, "idempotent", False) if idempotent is None else idempotent)
         try:
             stored = self._store_plugin(plugin, name, id, is_idempotent)

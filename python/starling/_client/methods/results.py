@@ -85,7 +85,7 @@ class ResultMethods(ClientBase):
         [1, 3]
         """
         if errors not in ("raise", "skip"):
-            raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
+            raise ValueError(f"errors is {errors!r}: pass 'raise' or 'skip'")
         if self.asynchronous if asynchronous is None else asynchronous:
             return gathering.gather_async(futures, skip_errors=errors == "skip")
         try:

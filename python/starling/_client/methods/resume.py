@@ -47,7 +47,7 @@ class ResumeMethods(ClientBase):
     ) -> None:
         job = None if task_context.current_slot() else launcher.job or launcher.open_job()
         if location is None and (limit is not None or resume_anyway or start_over):
-            raise TypeError("resume_limit, resume_anyway and start_over need a journal: give resume=FOLDER")
+            raise TypeError("resume_limit, resume_anyway and start_over need a journal: pass resume=FOLDER")
         if location is None and (job is None or not job.belongs_to_process()):
             return
         from starling._resume.client_hooks import ClientHooks

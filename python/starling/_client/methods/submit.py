@@ -244,7 +244,7 @@ class SubmitMethods(ClientBase):
         if key is not None and not isinstance(key, str):
             keys = list(key)
             if len(keys) != len(calls):
-                raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give one key for each call")
+                raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: pass one key for each call")
         with Scope(self._session):
             if actor or actors:
                 return [

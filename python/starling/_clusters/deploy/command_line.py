@@ -210,7 +210,7 @@ def _split_address(address: str) -> tuple[str, str]:
 
 def _port(text: str) -> int:
     if not text.strip().isdecimal() or int(text) >= 2**16:
-        raise ValueError(f"{text!r} is not a port: give a number up to 65535, or 0 for any")
+        raise ValueError(f"{text!r} is not a port: pass a number up to 65535, or 0 for any")
     return int(text)
 
 

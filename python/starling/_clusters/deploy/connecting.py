@@ -33,7 +33,7 @@ _PICKLE_COMPATIBLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
 def refuse_certificates(security: object) -> None:
     if has_certificates(security):
         raise TypeError(
-            "Starling does not use TLS certificates: leave out security, and give the cluster's secret_file"
+            "Starling does not use TLS certificates: leave out security, and pass the cluster's secret_file"
         )
 
 
@@ -41,7 +41,7 @@ def refuse_web_link(address: object) -> None:
     # The message leaves out the link, since a dashboard's has a token.
     if isinstance(address, str) and address.strip().lower().startswith(("http://", "https://")):
         raise ValueError(
-            "the address is an http link, like that of a dashboard, and not the address of a cluster: give the "
+            "the address is an http link, like that of a dashboard, and not the address of a cluster: pass the "
             "scheduler's address, such as 'tcp://HOST:8786', which is `client.scheduler.address` or "
             "`cluster.scheduler_address` in the program that has started it"
         )
@@ -71,7 +71,7 @@ def warn_of_unused_address(settings: Mapping[str, Any]) -> None:
     if settings.get("scheduler-address"):
         warnings.warn(
             "this client starts a local cluster, although DASK_SCHEDULER_ADDRESS or Dask's scheduler-address is set: "
-            "to connect there, give Client the address, or call starling.as_distributed() first",
+            "to connect there, pass the address to Client, or call starling.as_distributed() first",
             stacklevel=3,
         )
 

@@ -13,7 +13,7 @@ def device_arguments(devices: Devices, has_processes: bool = True) -> list[str]:
     if devices is None:
         return []
     if not isinstance(devices, Iterable):
-        raise TypeError(f"devices is {devices!r}: give 'auto', or a list of indices or UUIDs, such as [0, 1]")
+        raise TypeError(f"devices is {devices!r}: pass 'auto', or a list of indices or UUIDs, such as [0, 1]")
     text = devices if isinstance(devices, str) else ",".join(map(str, devices))
     if text and not has_processes:
         raise ValueError("threads share their devices: leave out processes=False, or declare resources={'GPU': n}")

@@ -26,14 +26,16 @@ WORKER_KEYWORDS: Final[dict[str, Support]] = {
     **dict.fromkeys(("dashboard", "dashboard_address"), no_effect("The scheduler's dashboard shows all workers.")),
     "WorkerStateClass": warns("The node holds the worker's state: observe it with a `WorkerPlugin`."),
     "heartbeat_interval": no_effect("Nodes choose the interval of their heartbeats."),
-    "listen_address": warns("Give `host` and the port."),
+    "listen_address": warns("Pass `host` and the port."),
     "nanny": no_effect("A `Nanny` starts its own worker."),
     "silence_logs": no_effect("The node logs only errors, unless `STARLING_LOG` is set."),
 }
 """The arguments of `Worker` and `Nanny` besides their own, and those that `LocalCluster` passes on to workers."""
 SCHEDULER_KEYWORDS: Final[dict[str, Support]] = {
     **_COMMON,
-    "contact_address": warns("The scheduler announces the address on which it listens: give workers the other one."),
+    "contact_address": warns(
+        "The scheduler announces the address on which it listens: workers must use the other one."
+    ),
     "local_directory": no_effect("The scheduler writes no files."),
 }
 """The same for `Scheduler`."""
@@ -73,7 +75,7 @@ def choose_port(ports: int | str | Collection[int] | None) -> int:
     if ports is None or isinstance(ports, int):
         return ports or 0
     if (port := first_free_port(ports)) is None:
-        raise ValueError(f"none of the ports {ports} is free: give others, or 0 for any")
+        raise ValueError(f"none of the ports {ports} is free: pass other ports, or 0 for any free port")
     return port
 
 

@@ -88,7 +88,7 @@ class WorkerNode(Node):
                 f"each process for tasks would start a {kind}: put it below `if __name__ == '__main__':`"
             )
         if nthreads is not None and nthreads < 0:
-            raise ValueError(f"nthreads is {nthreads}: give at least 1")
+            raise ValueError(f"nthreads is {nthreads}: pass at least 1")
         super().__init__(owner)
         self._scheduler_file = scheduler_file
         self.scheduler_address = None if scheduler_file else _scheduler_address(scheduler_ip, scheduler_port)
@@ -262,9 +262,9 @@ class WorkerNode(Node):
 
 def _scheduler_address(address: str | None, port: int | None) -> str:
     if (address := address or connecting.configured_address()) is None:
-        raise ValueError("the worker has no scheduler: give its address, or a scheduler_file")
+        raise ValueError("the worker has no scheduler: pass its address, or a scheduler_file")
     if not isinstance(address, str):
-        raise TypeError(f"the scheduler's address is {address!r}: give a string, such as `scheduler.address`")
+        raise TypeError(f"the scheduler's address is {address!r}: pass a string, such as `scheduler.address`")
     return address if port is None else addresses.unparse_host_port(addresses.get_address_host(address), port)
 
 

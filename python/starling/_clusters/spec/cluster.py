@@ -357,7 +357,7 @@ class SpecCluster(Cluster):
     def new_worker_spec(self) -> dict[Any, Spec]:
         """Returns the next entry of `worker_spec`, as a dict of one item. Subclasses override this."""
         if not self.new_spec:
-            raise ValueError("this cluster cannot add workers: give it the specification `worker`")
+            raise ValueError("this cluster cannot add workers: pass a `worker` specification when you create it")
         while (name := self._new_worker_name(self._i)) in self.worker_spec or name in self.workers:
             self._i += 1
         return {name: self.new_spec}

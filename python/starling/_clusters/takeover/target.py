@@ -87,7 +87,7 @@ class CandidateScheduler(NamedTuple):
             return None
         if address.startswith("inproc://"):
             raise ValueError(
-                f"the scheduler of this {name} has no port: give it protocol='tcp', or use starling.LocalCluster"
+                f"the scheduler of this {name} has no port: create it with protocol='tcp', or use starling.LocalCluster"
             )
         security = getattr(source, "security", None) or security
         if isinstance(security, Security):

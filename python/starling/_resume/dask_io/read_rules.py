@@ -217,7 +217,7 @@ def _source_of_zarr_array(array: Any) -> ZarrSource:
     folder = zarr_layout.locate_array(array)
     if folder is None:
         raise NotResumableError(
-            f"the files of a Zarr array in a {type(array.store).__name__} are unknown: give a path or a URL, or "
+            f"the files of a Zarr array in a {type(array.store).__name__} are unknown: pass a path or a URL, or "
             "a read-only store of Icechunk or obstore"
         )
     return ZarrSource(array, folder, identify_zarr_array(array, folder))

@@ -24,7 +24,7 @@ def open_folder(location: str | os.PathLike[str]) -> Folder:
     """Returns the folder at a path or URL. It need not exist."""
     text = os.fspath(location).removeprefix("file://").removeprefix("local://")
     if not text:
-        raise ValueError("the folder of the journal is empty text: give a path or a URL")
+        raise ValueError("the folder of the journal is an empty string: pass a path or a URL")
     if "://" in text:
         return StoreFolder(text.rstrip("/"))
     return LocalFolder(os.path.abspath(os.path.expanduser(text)))
@@ -47,7 +47,7 @@ class LocalFolder:
         os.makedirs(self.location, 0o700, exist_ok=True)
         if _is_writable_by_others(self.location) and os.environ.get(_TRUST_VARIABLE) != "1":
             raise ResumeError(
-                f"other users can write to {self.location}, and a journal holds pickles, which can run code: give a "
+                f"other users can write to {self.location}, and a journal holds pickles, which can run code: use a "
                 f"new folder, or one of your own after `chmod -R go-w`, or set {_TRUST_VARIABLE}=1 if you trust them"
             )
 

@@ -176,7 +176,9 @@ async def receive_file(comm: Any, path: str, on_chunk: Callable[[], None] = lamb
             while data:
                 data = data[file.write(data) :]
         except OSError as error:
-            raise TakeoverError(f"{path} cannot be written: {error}: give Dask a larger local directory") from error
+            raise TakeoverError(
+                f"{path} cannot be written: {error}: configure a larger local directory for Dask"
+            ) from error
 
     with open(f"{path}.part", "wb", buffering=0) as file:
         while message := await comm.read():

@@ -118,7 +118,9 @@ def main(parents: list[str]) -> None:
         signal.signal(number, lambda *_: None)
     agent, folders, child = _Agent(), _make_folders(parents), None
     if not folders:
-        return agent.tell(problem=f"none of {', '.join(parents)} is writable: give Dask a local directory that is")
+        return agent.tell(
+            problem=f"none of {', '.join(parents)} is writable: configure a writable local directory for Dask"
+        )
     try:
         agent.tell(folders=[folders[0], folders[-1]])
         for line in agent.lines:
