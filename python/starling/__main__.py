@@ -21,14 +21,14 @@ Runs a program as `python` does. In the program and its tasks, `dask.distributed
 are Starling.
 
 --resume DIR saves results in a shared folder or an object store, and skips the tasks that an earlier run has finished.
-Exit code 0 empties the journal. --describe-journal says what it holds.
+Exit code 0 empties the journal. --describe-journal lists its contents.
   --resume-limit SIZE  the maximum size of the journal, such as 100GB
   --resume-anyway      keeps the saved results, although packages, modules, variables or the script's name have changed
-  --start-over         discards them
+  --start-over         discards the saved results
 
 scheduler and worker take the options of `dask scheduler` and `dask worker`.
 
---doctor prints the versions of the packages, the state of Starling's patches of them, and that of the SQL engine."""
+--doctor prints the versions of the packages, and the status of Starling's patches and of the SQL engine."""
 
 
 def main() -> None:

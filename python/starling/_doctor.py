@@ -133,16 +133,16 @@ def _examine_engine() -> Finding:
     except ValueError as error:
         return Finding("WRONG", "engine", str(error))
     if mode is Mode.OFF:
-        return Finding("note", "engine", "off for data frames, since Dask's setting starling.native is off")
+        return Finding("note", "engine", "off for DataFrames, since Dask's setting starling.native is off")
     if reason := engine_status():
-        return Finding("note", "engine", f"off for data frames, since {reason}")
+        return Finding("note", "engine", f"off for DataFrames, since {reason}")
     if key := next(filter(patching.find_problem, ("get_scheduler", "optimize")), None):
         return Finding("note", "engine", f"off for `compute`, since {patching.find_problem(key)}")
     if changed := ", ".join(_find_changed_expressions()):
         advice = "install the newest Starling, Dask and pandas"
-        text = f"on for data frames, except for steps that rely on what differs in these releases ({changed}): {advice}"
+        text = f"on for DataFrames, except for steps that rely on what differs in these releases ({changed}): {advice}"
         return Finding("note", "engine", text)
-    return Finding("ok", "engine", "on for data frames")
+    return Finding("ok", "engine", "on for DataFrames")
 
 
 def _find_changed_expressions() -> list[str]:

@@ -79,7 +79,7 @@ class Datasets(MutableMapping[str, Any]):
         pieces, outputs = dump_with_futures(value, self._session, first=1)
         if name in self:
             if not override:
-                raise KeyError(f"the data set {name!r} exists already: pass override=True, or another name")
+                raise KeyError(f"the dataset {name!r} exists already: pass override=True, or another name")
             self._unpublish(name)
         share = f"{_share_prefix(encoded)}.{uuid.uuid4().hex}"
         # Pickle ignores a surplus buffer, and so do earlier releases.
@@ -129,7 +129,7 @@ class Datasets(MutableMapping[str, Any]):
         self._drop_orphaned_shares()
         if not is_retained:
             advice = "wait for them and for a free worker before you unpublish it"
-            warnings.warn(f"futures from the data set {name!r} may lose their results: {advice}", stacklevel=3)
+            warnings.warn(f"futures from the dataset {name!r} may lose their results: {advice}", stacklevel=3)
 
     def _drop_orphaned_shares(self) -> None:
         """Drops the shares of all unpublished datasets, since clients of earlier releases and of Rust leave them."""
@@ -150,7 +150,7 @@ class Datasets(MutableMapping[str, Any]):
     def _rpc(self, method: str, name: str, **details: Any) -> Any:
         response = self._session.rpc(method, name=shared_names.encode(name), **details)
         if response is None:
-            raise KeyError(f"the data set {name!r} was not found: client.list_datasets() has the names")
+            raise KeyError(f"the dataset {name!r} was not found: client.list_datasets() has the names")
         return response
 
     def __contains__(self, name: object) -> bool:

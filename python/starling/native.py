@@ -133,7 +133,7 @@ def _explain_blocks(collections: list[Any]) -> str:
     """A delayed call may take arrays, as that of `to_zarr(compute=False)` does."""
     are_bags = all(type(collection).__module__.startswith("dask.bag") for collection in collections)
     if are_bags or sys.modules.keys().isdisjoint(("dask.array", "dask_array")):
-        return "Python: everything\n  reason: only data frames and arrays have native steps"
+        return "Python: everything\n  reason: only DataFrames and arrays have native steps"
     from starling._blocks.explain import report
 
     return report.explain(collections)

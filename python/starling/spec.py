@@ -25,7 +25,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("args", nargs="*", help="the first arguments of each class, such as the scheduler's address")
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument("--spec", help='JSON such as {"cls": "distributed.Nanny", "opts": {}}, or several by name')
-    source.add_argument("--spec-file", type=Path, help="the same in a YAML file")
+    source.add_argument("--spec-file", type=Path, help="a YAML file with the specification")
     options = parser.parse_args(arguments)
     as_distributed()
     try:

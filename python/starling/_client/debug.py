@@ -29,7 +29,9 @@ def debug_last_failure(client: Client, force: bool) -> Any:
     if session.is_over:
         raise ValueError("the client was closed or has lost its cluster: repeat the computation with a new Client")
     if last is None or not session.failures:
-        raise ValueError(f"no task has failed with an error that this program has got from this client: {_NAME_IT}")
+        raise ValueError(
+            f"no task has failed with an error that this program has received from this client: {_NAME_IT}"
+        )
     if isinstance(last.target, str):
         raise ValueError(f"the last error cannot be debugged, since {last.target}: {_NAME_IT}")
     if last.session is None or last.session() is not session:

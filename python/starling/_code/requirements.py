@@ -49,7 +49,7 @@ def describe(source: str | os.PathLike[str]) -> Environment:
         )
     if any("${" not in user for text in files.values() for user in _USER_INFO.findall(text)):
         warnings.warn(
-            "the environment has credentials in a URL, which the cluster stores with tasks and data sets: write "
+            "the environment has credentials in a URL, which the cluster stores with tasks and datasets: write "
             "${TOKEN} in requirements.txt, or configure the index on the workers",
             stacklevel=4,
         )

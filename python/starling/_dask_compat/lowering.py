@@ -23,7 +23,7 @@ from starling._dask_compat.task_access import AccessFinder
 def lower_expression(expression: Any, keys: Any, has_retries: bool, laziness: Laziness) -> Lowered:
     """The tasks of an optimized expression."""
     fused = expression
-    fusion = _fallbacks.Attempt("the fusion of several data frames")
+    fusion = _fallbacks.Attempt("the fusion of several DataFrames")
     with fusion:
         fused, keys = _fuse(expression, keys, has_retries)
     names, block_bytes = list(_layer_names(expression)), largest_block_bytes(expression)

@@ -145,7 +145,7 @@ class _Call:
 
     def _refuse_dask_futures(self, items: list[object]) -> None:
         if sys.modules["distributed"].futures_of(items):
-            raise TypeError(f"{self._name} has got futures of both Dask and Starling: call it once for each kind")
+            raise TypeError(f"{self._name} has received futures of both Dask and Starling: call it once for each kind")
 
     def _has_address(self) -> bool:
         return self._name == "get_client" and bool(self._args[0] if self._args else self._kwargs.get("address"))

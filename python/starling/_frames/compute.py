@@ -182,7 +182,7 @@ def make_feeder(client: Client, roots: list[Expr], options: Mapping[str, Any]) -
     settings = read_settings()
     if settings.mode is Mode.COMPARE or engine_status() or client._session.no_sql_reason or _find_obstacle(options):
         return None
-    with _fallbacks.optional("the engine's reads for tasks"):
+    with _fallbacks.optional("the SQL engine's reads for tasks"):
         if any(operation_of(expr) == "FromMapProjectable" for expr in walk(roots)) and may_feed(roots):
             from starling._frames.run.fed_reads import ReadFeeder
 
@@ -247,7 +247,7 @@ def _compare(check: Callable[..., str | None], native: list[Any], expected: list
     from starling._frames.run.compare import tolerance_for
 
     for problem in filter(None, map(check, native, expected, itertools.repeat(tolerance_for(roots)))):
-        raise NativeError(f"the engine and Python's tasks disagree: {problem}")
+        raise NativeError(f"the SQL engine and the Python tasks disagree: {problem}")
 
 
 def explain(collections: list[Any], client: Client | None) -> str:
@@ -272,7 +272,7 @@ def report_unavailable(roots: list[Expr], reason: str) -> None:
         return
     outcomes["declined"] += 1
     if settings.mode is Mode.REQUIRE:
-        raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{reason}")
+        raise NativeError(f"starling.native is require, but nothing runs on the SQL engine:\n{reason}")
     if not fallback.has_warned(reason) and _would_benefit_from_engine(roots, settings):
         fallback.warn_unavailable(reason)
 
@@ -328,7 +328,7 @@ def _report(client: Client, outcome: FinishedPlan | UseTasks, settings: NativeSe
     if settings.mode is Mode.REQUIRE and reason in (TasksReason.DECLINED, TasksReason.OPTIONS):
         obstacle = detail or describe(plan)
         if detail or not plan.translator.lacks_layout:
-            raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
+            raise NativeError(f"starling.native is require, but nothing runs on the SQL engine:\n{obstacle}")
         # Released programs rely on `require` accepting these computations.
         message = f"starling.native is require, but only Python's tasks give this order:\n{obstacle}"
         warnings.warn(message, NativeWarning, stacklevel=1)

@@ -22,7 +22,7 @@ def find_outdated_package() -> str | None:
     """Advice if Dask or pandas is too old for the engine."""
     for name, oldest in OLDEST_VERSIONS.items():
         if version_of(name) < oldest:
-            return f"the engine needs {name} {format_version(oldest)} or later: upgrade {name_release(name)}"
+            return f"the SQL engine needs {name} {format_version(oldest)} or later: upgrade {name_release(name)}"
     return None
 
 

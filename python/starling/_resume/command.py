@@ -40,7 +40,7 @@ def run(run_program: Callable[[], None]) -> None:
         raise
     except KeyboardInterrupt:
         if (job := launcher.job) is not None:
-            announce(f"interrupted: the journal {job.root.location} is kept, so run the same command again to go on")
+            announce(f"interrupted: the journal {job.root.location} is kept, so run the same command again to continue")
         # Shells report this status for a process that Ctrl-C has killed.
         sys.exit(128 + signal.SIGINT)
     else:

@@ -85,7 +85,7 @@ def compute_frames(job: JournalRun, session: Session, roots: list[Any], compute:
     A query may partition its rows differently in each run, so only its whole result can be reused.
     """
     result_key = None
-    attempt = Attempt("the reuse of whole results of data frames")
+    attempt = Attempt("the reuse of whole results of DataFrames")
     # A long chain of operations may be too deep to hash.
     with attempt, contextlib.suppress(NotResumableError, RecursionError):
         result_key = _find_result_key(job, session, roots)

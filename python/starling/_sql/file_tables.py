@@ -77,7 +77,7 @@ def locations_of(name: str, table: object) -> list[str]:
     if isinstance(files, (str, os.PathLike)):
         files = [files]
     if not isinstance(files, Iterable):
-        raise TypeError(f"table {name} is a {type(files).__qualname__}: pass a data frame, a path, or a list of paths")
+        raise TypeError(f"table {name} is a {type(files).__qualname__}: pass a DataFrame, a path, or a list of paths")
     paths = list(files)
     # In `sql(query, params={"limit": 1})` the keyword names a table, and the keys of the dict would pass for paths.
     looks_like_parameters = name in ("params", "parameters") and isinstance(files, Mapping)

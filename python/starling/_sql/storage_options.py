@@ -57,7 +57,7 @@ def describe_storage(options: dict[str, Any], table_options: dict[str, dict[str,
             fsspec[protocol] = encode_storage_options(config[protocol])
         except TypeError as error:
             # The query may not use this cloud at all.
-            warnings.warn(f"the engine ignores fsspec's configuration of {protocol}: {error}", stacklevel=4)
+            warnings.warn(f"the SQL engine ignores fsspec's configuration of {protocol}: {error}", stacklevel=4)
     environment = {"variables": variables, "fsspec": fsspec}
     python = sys.executable if sys.executable and _is_utf8(sys.executable) else None
     return {"storage": {"environment": environment, "options": options, "tables": table_options}, "python": python}

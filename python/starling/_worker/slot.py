@@ -204,7 +204,7 @@ class Slot:
             # Release 0.5.0 has added this field without changing the version of the protocol.
             if "finishes_writes" not in self._hello:
                 raise errors.VersionMismatch(
-                    "this worker's program is older than 0.5.0: install it and this package from the same release"
+                    "this worker's binary is older than 0.5.0: install it and this package from the same release"
                 )
             self._process_number = self._hello.get("process_number")
             self.worker = Worker(self._hello)

@@ -82,7 +82,7 @@ def test_explain_calls_no_function_of_the_user_and_says_where_only_the_run_can_t
 
 
 def test_explain_takes_any_collection(client):
-    assert "only data frames and arrays" in starling.explain(dask.bag.range(4, 2).sum())
+    assert "only DataFrames and arrays" in starling.explain(dask.bag.range(4, 2).sum())
     assert "Python: everything" in starling.explain(dask.delayed(abs)(1))
     assert "choose larger chunks" in starling.explain(da.ones(10))
     assert parse_explanation(starling.explain(client.persist(random_array()) * 2))["native"] == {"mul": 4}

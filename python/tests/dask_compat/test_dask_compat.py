@@ -413,7 +413,7 @@ def test_explain_says_that_array_expressions_have_no_fast_blocks() -> None:
     completed = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True, check=True)
     assert completed.stdout.splitlines() == [
         "Python: everything",
-        "  reason: arrays of dask-array and of Dask's array.query-planning have no fast blocks",
+        "  reason: arrays of dask-array and of Dask's array.query-planning cannot use the native array kernels",
     ]
 
 

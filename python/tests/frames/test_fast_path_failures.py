@@ -134,7 +134,7 @@ BROKEN_PROGRAMS = {
     self_check: "the shortcut slice_sorted",
     merge: "the shortcut for the dtypes of a merge",
     parquet_metadata: "the cache of Parquet datasets",
-    several_frames: "the fusion of several data frames",
+    several_frames: "the fusion of several DataFrames",
     several_writes: "the separate planning of several calls of to_parquet",
     warm_up: "the warm-up of the SQL engine",
 }

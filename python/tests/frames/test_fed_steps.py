@@ -161,7 +161,7 @@ def test_a_refused_file_repeats_no_function(text, tmp_path, fed_files, caplog):
     rows = dd.read_csv(tmp_path / "in" / "*.csv", dtype=dict.fromkeys(DATA.columns[2:-2], float))[["n"]]
     with caplog.at_level(logging.INFO, "starling.native"):
         assert rows.map_partitions(note, meta=rows._meta).compute().n.sum() == DATA.n.sum() + 2
-    assert "the engine has refused" in caplog.text
+    assert "engine has refused" in caplog.text
     assert sorted((tmp_path / "calls").read_text().split()) == ["100", "100", "101"]
 
 

@@ -148,7 +148,7 @@ def test_tasks_read_what_the_engine_refuses(tmp_path, caplog, tail):
     assert "rows.csv" in starling.explain(sizes)
     with caplog.at_level(logging.INFO, "starling.native"):
         assert_as_dask(sizes)
-    assert "the engine has refused" in caplog.text
+    assert "engine has refused" in caplog.text
     assert outcomes == {"native": 1}
     assert "which tasks parse" in starling.explain(sizes)
 

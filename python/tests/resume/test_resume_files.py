@@ -308,7 +308,7 @@ def test_an_append_keeps_the_files_of_another_job_that_have_its_names(runs: Runs
     assert (runs.run(program), runs.run(program)) == (2, 0)
     assert numbers_in(store) == [*range(2 * PARTS), 100, 100, 101, 101]
     store.write(f"out/{finished[0]}", rows(200, 1).to_parquet())
-    with pytest.raises(ResumeError, match=f"{finished[0]}, which has no recorded stamp"):
+    with pytest.raises(ResumeError, match=f"{finished[0]}, which has no recorded fingerprint"):
         runs.run(program)
     assert 200 in numbers_in(store)
 

@@ -526,7 +526,7 @@ def test_ctrl_c_says_how_to_go_on_and_another_program_is_refused(tmp_path: Path)
     process.stdout.readline()
     process.send_signal(signal.SIGINT)
     (line,) = process.communicate(timeout=100)[1].splitlines()
-    assert (process.returncode, line.endswith("run the same command again to go on")) == (130, True)
+    assert (process.returncode, line.endswith("run the same command again to continue")) == (130, True)
     assert "an unfinished job of job.py, and not of other.py" in launch(tmp_path, "other.py", "0", "c")[1]
     result, messages = launch(tmp_path, "job.py", "0", "b")
     assert (result, "only an earlier run has written a.png" in messages) == ("['a', 'b']\n", True)

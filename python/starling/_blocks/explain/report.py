@@ -31,7 +31,9 @@ from starling._graph.culling import needed_nodes
 from starling._graph.fusion import is_fusion_active
 from starling._graph.graph import Key, TaskGraph
 
-_EXPRESSION_ARRAYS: Final = "arrays of dask-array and of Dask's array.query-planning have no fast blocks"
+_EXPRESSION_ARRAYS: Final = (
+    "arrays of dask-array and of Dask's array.query-planning cannot use the native array kernels"
+)
 
 
 def explain(collections: Sequence[Any]) -> str:

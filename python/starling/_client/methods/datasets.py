@@ -50,7 +50,7 @@ class DatasetMethods(ClientBase):
         if name is None and len(args) == 1 and isinstance(args[0], dict):
             named = args[0] | named
         elif (name is None) != (not args):
-            raise ValueError("a data set needs a value and a name: write publish_dataset(value, name='posts')")
+            raise ValueError("a dataset needs a value and a name: write publish_dataset(value, name='posts')")
         if name is not None:
             named[name] = args[0] if len(args) == 1 else args
         for dataset_name, value in named.items():

@@ -52,8 +52,8 @@ def find_binary() -> str:
     found = shutil.which("starling", path=os.pathsep.join(directories)) or shutil.which("starling")
     if found is None:
         raise errors.StarlingError(
-            f"the program 'starling' is neither in {', '.join(directories)} nor in PATH: install Starling again, "
-            "or name the program in STARLING_PROGRAM"
+            f"the binary 'starling' is neither in {', '.join(directories)} nor in PATH: install Starling again, "
+            "or set STARLING_PROGRAM to its path"
         )
     return found
 
@@ -154,7 +154,7 @@ class Companion:
         # Release 0.5.0 has added requests, and this field, without changing the version of the protocol.
         if "finishes_writes" not in response:
             raise errors.VersionMismatch(
-                f"{find_binary()} is older than 0.5.0: install the program and this package from the same release"
+                f"{find_binary()} is older than 0.5.0: install the binary and this package from the same release"
             )
         return response
 

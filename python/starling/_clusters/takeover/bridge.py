@@ -144,7 +144,7 @@ class _Bridge:
     async def _identify(self) -> None:
         identity = await self._call({"op": "identity"})
         if not isinstance(identity, dict) or "workers" not in identity:
-            raise OSError("a server of Dask answers there, but not its scheduler")
+            raise OSError("a Dask server answers there, but it is not the scheduler")
         self._has_answered = True
 
     async def _begin(self) -> Any:

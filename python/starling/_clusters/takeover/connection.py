@@ -132,7 +132,7 @@ class Takeover:
         is_admitted = self._wait_for(lambda: self._status.secret, timeout and timeout + _BRIDGE_SECONDS)
         if not is_admitted or not self._wait_for(lambda: self._status.is_ready, timeout):
             raise TimeoutError(
-                f"Starling's scheduler has not started in the Dask cluster after {timeout} s: see the log of Dask's"
+                f"Starling's scheduler has not started in the Dask cluster after {timeout} s: see Dask's scheduler log"
             )
         options = [f"--join=127.0.0.1:{self.port_of('scheduler')}", f"--config={os.devnull}"]
         options.append(f"--reconnect-timeout={_RECONNECT_SECONDS}s")
@@ -158,7 +158,7 @@ class Takeover:
         with self._changed:
             while True:
                 if reason := self._status.no_dask:
-                    raise NotDaskError(f"no scheduler of Dask answers at {self.target.address}: {reason}")
+                    raise NotDaskError(f"no Dask scheduler answers at {self.target.address}: {reason}")
                 if failure := self._status.failure:
                     raise errors.StarlingError(failure)
                 if self._status.ended:
@@ -257,7 +257,7 @@ class Takeover:
         with contextlib.suppress(OSError, errors.StarlingError):
             if names := dataset_names.published(self.session.rpc("data_sets", _DATASETS_SECONDS)):
                 show_warning(
-                    f"Starling stays in the Dask cluster for the published data sets {names}: "
+                    f"Starling stays in the Dask cluster for the published datasets {names}: "
                     "to end it, connect again and unpublish them"
                 )
 

@@ -12,7 +12,7 @@ from starling._dask_compat.releases import Version
 from starling._dask_compat.switches import Switch
 
 _FRAMES: Final = "dask.dataframe.dask_expr"
-_NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
+_NO_ENGINE: Final = "`compute` runs DataFrames as Python tasks, and not on the SQL engine"
 _OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engine"
 _DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
 _MIXED_ROWS: Final = (
@@ -67,7 +67,7 @@ ROWS: Final[dict[str, Patch]] = {
     ),
     "get_scheduler": Patch(
         "dask.base:get_scheduler",
-        "finds out whether data frames are computed on a cluster, and lets coroutines in `client.sync` compute",
+        "finds out whether DataFrames are computed on a cluster, and lets coroutines in `client.sync` compute",
         f"{_NO_ENGINE}, and fails inside of `client.sync`, as in the searches of dask-ml",
         "get, scheduler, collections",
         caller="dask.base:compute",
@@ -133,7 +133,7 @@ ROWS: Final[dict[str, Patch]] = {
     "chunk_offsets": Patch(
         "dask.utils:_cumsum.__wrapped__",
         "shares the offsets of chunks among arrays",
-        "data sets with many chunks take as long to open as on Dask",
+        "datasets with many chunks take as long to open as on Dask",
         "seq, initial_zero",
         in_place=True,
         switch=Switch.SHARE_CHUNK_OFFSETS,
@@ -151,7 +151,7 @@ ROWS: Final[dict[str, Patch]] = {
     "frame_persist": Patch(
         f"{_FRAMES}._collection:FrameBase.persist",
         "gives the SQL engine the expressions of `persist`",
-        "`persist` runs data frames as Python tasks, and not on the SQL engine",
+        "`persist` runs DataFrames as Python tasks, and not on the SQL engine",
         "self",
     ),
     "frame_to_csv": Patch(
@@ -281,7 +281,7 @@ ROWS: Final[dict[str, Patch]] = {
     "shuffle_layer": Patch(
         f"{_FRAMES}._shuffle:TaskShuffle._layer",
         "shuffles partitions by an exchange",
-        "shuffles of data frames are slower",
+        "shuffles of DataFrames are slower",
         "self",
         switch=Switch.USE_EXCHANGES,
     ),

@@ -147,7 +147,7 @@ def _opener(target: str, opens: Opens) -> Patch:
 
 
 FLUSHES: Final[dict[str, Patch]] = {
-    target: _essential(target, "stamps a file that native code has updated")
+    target: _essential(target, "fingerprints a file that native code has updated")
     for target in (
         *("h5py:File.close", "h5py:File.flush", "netCDF4:Dataset.close", "netCDF4:Dataset.sync"),
         *("numpy:memmap.flush", "tables:File.close", "tables:File.flush"),
@@ -168,7 +168,7 @@ ZARR_SETTERS: Final[dict[str, Patch]] = {
 def _script_read(target: str, parameters: str | None = None, siblings: tuple[str, ...] = ()) -> Patch:
     return Patch(
         target,
-        "notices when a resumed script reads a data set that it has yet to write to",
+        "notices when a resumed script reads a dataset that it has yet to write to",
         "a resumed job sets such files aside at once, and may write them again",
         parameters,
         only_here=True,

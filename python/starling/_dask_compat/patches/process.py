@@ -51,7 +51,9 @@ def _finder(reason: str, applied_by: str) -> Patch:
 
 def _in_takeover(target: str, reason: str) -> Patch:
     """An agent runs in a process of Dask, which may lack Starling's package. It wraps the method of one instance."""
-    return Patch(target, reason, "a takeover does not notice this request", applied_by="_clusters.takeover")
+    return Patch(
+        target, reason, "Starling does not notice this request inside a Dask cluster", applied_by="_clusters.takeover"
+    )
 
 
 ROWS: Final[dict[str, Patch]] = {

@@ -29,7 +29,7 @@ def _held_file(method: str, parameters: str) -> Patch:
     return Patch(
         f"{_FILE_MANAGERS}:CachingFileManager.{method}",
         "keeps workers on the file that xarray has opened",
-        "tasks may read another file if one is renamed over the path of an open data set, as on Dask",
+        "tasks may read another file if one is renamed over the path of an open dataset, as on Dask",
         parameters,
         uses=(f"{_FILE_MANAGERS}:CachingFileManager._optional_lock",),
     )

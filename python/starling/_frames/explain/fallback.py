@@ -29,14 +29,14 @@ def has_warned(cause: str) -> bool:
 def warn_unavailable(reason: str) -> None:
     """Warns, once per reason, that the engine cannot be used at all."""
     if _mark_reported([reason]):
-        _warn(f"Data frames run as Python tasks, which is often slower than the SQL engine, because {reason}.")
+        _warn(f"DataFrames run as Python tasks, which is often slower than the SQL engine, because {reason}.")
 
 
 def warn_changed(upstream_changes: Iterable[str]) -> None:
     """Warns, once per change, that a change in Dask or pandas keeps some steps off the engine."""
     if new_changes := _mark_reported(sorted(upstream_changes)):
         _warn(
-            f"Some data frame steps run as Python tasks and not on the SQL engine, because Starling does not know them "
+            f"Some DataFrame steps run as Python tasks and not on the SQL engine, because Starling does not know them "
             f"as they are in dask {dask.__version__} with pandas {pd.__version__}: {'; '.join(new_changes)}. "
             "starling.explain shows the steps. Upgrade Starling, or install earlier releases of those packages."
         )

@@ -93,7 +93,7 @@ class CostModel:
             operations = {operation_of(item) for expr in walk(roots) for item in fused_members(expr)}
             require(
                 operations & (HEAVY_OPERATIONS | _LOWERED_HEAVY),
-                Reason("no join, grouping, reduction or sort", Code.NO_HEAVY_WORK),
+                Reason("no join, groupby, reduction or sort", Code.NO_HEAVY_WORK),
             )
         self.check_size(roots)
 

@@ -33,7 +33,7 @@ def may_take_rows_from_engine(client: Client, frame: Any, args: Sequence[Any], o
     pattern = os.path.expanduser(os.fspath(filename))
     if _is_url(pattern):
         return False
-    with _fallbacks.optional("the engine's rows for to_csv"):
+    with _fallbacks.optional("the SQL engine's rows for to_csv"):
         # Dask puts each partition's number in place of the `*`. A pattern without one names a folder.
         output_prefix = pattern.partition("*")[0]
         return may_feed([frame.expr], [output_prefix])

@@ -206,5 +206,5 @@ class _BackgroundRun:
             exprs.append(in_one_partition(result) if count == 1 else result)
         tasks_by_root = self._client._submit_unlisted(ExprSequence(*exprs).optimize())
         if [len(tasks) for tasks in tasks_by_root] != self._partition_counts:
-            raise StarlingError("Dask's tasks have other partitions than the engine: set starling.native to off")
+            raise StarlingError("Dask's tasks have other partitions than the SQL engine: set starling.native to off")
         return list(itertools.chain.from_iterable(tasks_by_root))

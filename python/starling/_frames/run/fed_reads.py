@@ -133,7 +133,7 @@ class ReadFeeder:
         except (ClusterLost, FutureCancelledError):
             raise
         except StarlingError as error:
-            logger.info("Python's tasks read the files, since the engine has refused them: %s", error)
+            logger.info("Python's tasks read the files, since the SQL engine has refused them: %s", error)
             csv_files.record_refusal(read)
         finally:
             # Releasing the queries cancels those that still run.

@@ -77,7 +77,7 @@ def _switch_csv_reader(ctes: CteBuilder, used_names: set[str], error: StarlingEr
     used_shortcuts = [shortcut for shortcut in ctes.shortcuts.values() if shortcut.table in used_names]
     if not used_shortcuts:
         return False
-    logger.info("Python's tasks read the files, since the engine has refused them: %s", error)
+    logger.info("Python's tasks read the files, since the SQL engine has refused them: %s", error)
     for shortcut in used_shortcuts:
         shortcut.on_failure()
     ctes.uses_shortcuts = False

@@ -15,7 +15,7 @@ from starling._frames.translate.frame import Frame, Shuffle, SortKey
 from starling._frames.translate.partitioning import FIRST_PARTITION, hash_partition, merge_partitions
 from starling._frames.translate.translator import DEPENDS_ON_SAMPLE, Translator
 
-SHUFFLES_AGAIN: Final = unsupported_layout("the partitions of agg, if an earlier grouping has shuffled by its keys")
+SHUFFLES_AGAIN: Final = unsupported_layout("the partitions of agg, if an earlier groupby has shuffled by its keys")
 _KEEP_LABELS: Final = {
     *("Assign", "ColumnsSetter", "Projection", "RenameFrame", "ToFrame"),
     *("Filter", "Head", "NLargest", "NSmallest", "SortValues"),

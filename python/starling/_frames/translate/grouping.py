@@ -16,7 +16,7 @@ from starling._frames.translate.translator import Translator
 
 def with_group_keys(translate: Translator, frame: Frame, keys: Sequence[Value]) -> Frame:
     """Wraps the frame in a new CTE, with the group keys as its index."""
-    require(keys, "grouping without keys")
+    require(keys, "a groupby without keys")
     index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(require_key, keys))
     return translate.select(replace(frame, index=index))
 

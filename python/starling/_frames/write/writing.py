@@ -216,7 +216,7 @@ def _write_by_queries(client: Client, write: WritePlan, folder: str) -> set[int]
             continue
         if not isinstance(write.table.source, CsvFiles):
             raise error
-        logger.info("a Python task writes partition %d, since the engine has refused it: %s", number, error)
+        logger.info("a Python task writes partition %d, since the SQL engine has refused it: %s", number, error)
         refusals += 1
         if refusals - len(written) > _REFUSALS_MAX:
             break

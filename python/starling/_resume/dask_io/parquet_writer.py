@@ -304,7 +304,7 @@ def _check_other_writers(
             doubtful.append(file.url)
     if doubtful and not job.options.resume_anyway:
         raise ResumeError(
-            f"an earlier run may have appended {enumerate_files(doubtful)}, which has no recorded stamp: rename "
+            f"an earlier run may have appended {enumerate_files(doubtful)}, which has no recorded fingerprint: rename "
             f"it if it has another job's rows, or else move it away, and run the program again, {FINISH_ANYWAY}"
         )
     if not can_keep_metadata and target.remaining_calls[0].details["writes_metadata"]:

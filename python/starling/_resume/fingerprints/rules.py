@@ -70,7 +70,7 @@ OBSTACLES: Final[dict[str, str]] = {
     "starling:Variable": _COORDINATES,
     "starling:Event": _COORDINATES,
     "starling:Actor": "a task uses an actor",
-    "dask:Expr": "a task takes a data frame of Dask as an argument",
+    "dask:Expr": "a task takes a Dask DataFrame as an argument",
 }
 """A task that refers to one of these functions, classes or their instances always runs, unless a rule describes it."""
 

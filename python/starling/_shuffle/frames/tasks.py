@@ -274,7 +274,7 @@ def _passes_self_check() -> bool:
 @functools.cache
 def _agrees_with_dask() -> bool:
     """A self-check: shuffles a few rows with both implementations, and compares the results."""
-    attempt = _fallbacks.Attempt("the exchanges of data frames", raises=_EXHAUSTION_ERRORS)
+    attempt = _fallbacks.Attempt("the exchanges of DataFrames", raises=_EXHAUSTION_ERRORS)
     with attempt:
         try:
             change = self_checks.find_signature_change("TaskShuffle")

@@ -123,7 +123,7 @@ class TestBareHosts:
 
     def test_a_second_client_shares_the_takeover(self, client: Client, hosts: DaskHosts) -> None:
         client.publish_dataset(answer=client.submit(abs, -42))
-        with pytest.warns(match="published data sets"), Client(client.cluster, set_as_default=False) as second:
+        with pytest.warns(match="published datasets"), Client(client.cluster, set_as_default=False) as second:
             assert second.get_dataset("answer").result() == 42
         assert client.submit(abs, -1).result() == 1
         client.unpublish_dataset("answer")

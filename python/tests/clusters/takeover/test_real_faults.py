@@ -98,7 +98,7 @@ def test_a_job_waits_for_the_end_of_a_takeover_with_another_secret(hosts: DaskHo
         start_cluster(hosts)
         with Client(hosts, set_as_default=False):
             bridge.resume()
-            with pytest.warns(StallWarning, match="begun a new takeover"):
+            with pytest.warns(StallWarning, match="has started Starling again"):
                 time.sleep(40)
         assert job.result(2 * TIMEOUT_SECONDS) == expected
     slowly_until(lambda: not hosts.traces())

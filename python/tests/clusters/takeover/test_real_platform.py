@@ -255,7 +255,7 @@ class TestOneTakeover:
         value = future.result()
         client.publish_dataset(sample=future)
         time.sleep(1)
-        with pytest.warns(RuntimeWarning, match=r"published data sets \['sample'\]"):
+        with pytest.warns(RuntimeWarning, match=r"published datasets \['sample'\]"):
             client.close()
         slowly_until(lambda: not our_clients(cluster))
         slowly_until(lambda: idle_seconds(platform) > 2)
@@ -307,7 +307,7 @@ def test_a_shutdown_does_not_warn_of_data_sets(recwarn):
     with empty_cluster() as cluster, Client(cluster, timeout=TIMEOUT_SECONDS) as client:
         client.publish_dataset(sample=client.submit(abs, -1))
         client.shutdown()
-    assert not [warning for warning in recwarn if "data sets" in str(warning.message)]
+    assert not [warning for warning in recwarn if "datasets" in str(warning.message)]
 
 
 def test_a_scheduler_that_starts_with_its_client_and_gets_ctrl_c(tmp_path, monkeypatch):

@@ -74,7 +74,7 @@ class FileStore:
             try:
                 await receive_file(comm, path, self._count_chunk)
                 if name == PROGRAM and await asyncio.to_thread(digest_of, path) != self.release.digest:
-                    raise TakeoverError("the client's program has changed since the client started: restart it")
+                    raise TakeoverError("the client's binary has changed since the client started: restart it")
                 os.replace(path, self._path(name))
             except TakeoverError as error:
                 self._problem = str(error)

@@ -69,18 +69,18 @@ async def install(release: Release, folder: str, fetch: Callable[[str, str], Awa
     advice = f"install Starling {release.version} in the cluster's environment, which has {found}"
     if release.platform != this_platform():
         raise TakeoverError(
-            f"the client's program is for {release.platform}, and the cluster runs on {this_platform()}: {advice}"
+            f"the client's binary is for {release.platform}, and the cluster runs on {this_platform()}: {advice}"
         )
     if os.statvfs(folder).f_flag & getattr(os, "ST_NOEXEC", 0):
         mount = next(parent for parent in Path(folder).resolve().parents if parent.is_mount())
         raise TakeoverError(
-            f"the client's program cannot run from {mount}, which is mounted noexec: set DASK_TEMPORARY_DIRECTORY in "
+            f"the client's binary cannot run from {mount}, which is mounted noexec: set DASK_TEMPORARY_DIRECTORY in "
             f"the cluster to a writable folder that allows programs, or {advice}"
         )
     program, archive = os.path.join(folder, "starling"), os.path.join(folder, PACKAGE)
     await fetch(PROGRAM, program)
     if problem := await asyncio.to_thread(_why_not_runnable, program):
-        raise TakeoverError(f"the client's program does not run in the cluster ({problem}): {advice}")
+        raise TakeoverError(f"the client's binary does not run in the cluster ({problem}): {advice}")
     await fetch(PACKAGE, archive)
     await asyncio.to_thread(_extract, archive, os.path.join(folder, "python"))
     return Installation(program, os.path.join(folder, "python"))

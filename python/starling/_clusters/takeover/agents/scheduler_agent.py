@@ -297,7 +297,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         if release.version != (version := self._files.release.version):
             return f"Starling {version} runs in this cluster, and this is {release.version}: use the same release"
         if secret and not secrets.compare_digest(secret, self._secret):
-            return "another client has begun a new takeover while this one had no connection"
+            return "another client has started Starling again while this client was disconnected"
         return None
 
     def _describe_for_client(self, release: Release) -> dict[str, Any]:

@@ -123,7 +123,7 @@ def _require_supported_arguments(options: dict[str, Any]) -> None:
         keywords.update(given.items())
     # SQL has only the variance of a population and that of a sample.
     is_supported = keywords <= _SUPPORTED_KEYWORDS and options.get("ddof", 1) in (0, 1)
-    require(is_supported, "a grouping with these arguments")
+    require(is_supported, "a groupby with these arguments")
 
 
 def _order_of_groups(expr: Expr, groups: Frame, keys: list[Column], sort: bool | None) -> Sequence[Value]:
@@ -170,7 +170,7 @@ def _translate_series_key(translate: Translator, expr: Expr, frame: Frame, by: E
     """Translates a key that is given as a series, as in `df.groupby(df.x % 2)`."""
     key = translate(by)
     is_aligned = by.ndim == 1 and key.relation == frame.relation and key.includes(translate(expr.frame))
-    require(is_aligned, "grouping by a series of other rows")
+    require(is_aligned, "a groupby by a series of other rows")
     return key.columns[0]
 
 
@@ -190,7 +190,7 @@ def _list_aggregations(expr: Expr, column_by_label: dict[Any, Value]) -> list[_A
     if expr.frame.ndim == 1:
         series_name = expr.frame._meta.name
         outputs = [_OutputSpec(output.function, series_name) for output in outputs]
-    require(all(output.input_label in column_by_label for output in outputs), "a grouping of these columns")
+    require(all(output.input_label in column_by_label for output in outputs), "a groupby of these columns")
 
     # With a median, Dask does not replace callables by its own aggregates: pandas itself calls them.
     has_median = any(output.function in ("median", np.median) for output in outputs)
