@@ -10,7 +10,7 @@ from typing import Final
 from inventory import classify
 from inventory.table import NOT_IN_MANUAL
 from starling._distributed import refused
-from starling._settings import options, table
+from starling._settings import table
 from starling._settings.support import Support, SupportStatus, warns
 
 PAGE: Final = Path(__file__).parents[3] / "docs" / "reference" / "dask-names.md"
@@ -18,8 +18,8 @@ _MARKER: Final = "<!-- `python/libraries/check --page` generates the rest of thi
 _CLUSTER: Final = re.compile(r"^\w*Cluster")
 _HEADINGS: Final = {
     SupportStatus.WORKS: "in Starling",
-    SupportStatus.WARNS: "warns, or is refused",
-    SupportStatus.NO_EFFECT: "is accepted, and cannot matter",
+    SupportStatus.WARNS: "gives a warning or an error",
+    SupportStatus.NO_EFFECT: "why Starling can ignore it",
 }
 
 
@@ -35,7 +35,7 @@ def _sections() -> Iterator[str]:
     )
 
     yield "## Missing names\n"
-    yield "`hasattr` is false for these, and using or importing one raises an error with this advice."
+    yield "`hasattr` is false for these names, and using or importing a name raises an error with this advice."
     yield "A `*` stands for the names of a module or class that Starling does not provide.\n"
     advice = {name.removeprefix("distributed."): text for name, text in refused.REFUSED.items()}
     advice |= {f"{name.removeprefix('distributed.')}.*": text for name, text in refused.INTERNAL_MODULES.items()}
@@ -44,20 +44,16 @@ def _sections() -> Iterator[str]:
     yield _table("missing", "advice", sentences)
 
     yield "## Settings\n"
-    yield "Keys are below `distributed`, except for those that Dask has at the top."
+    yield "The tables omit the prefix `distributed.` from the keys that have it."
     yield "A `*` stands for all keys of a section."
-    yield "Every key of `jobqueue` works, except for a `worker-command` of your own, which is refused.\n"
+    yield "Every key of `jobqueue` works, except that a custom `worker-command` raises an error.\n"
     settings = _collapse_sections({key: setting.support for key, setting in table.SETTINGS.items()})
     yield from _tables(
         {key.removeprefix("distributed."): each for key, each in (settings | table.FURTHER_SETTINGS).items()}
     )
 
-    for command, known in (("scheduler", options.SCHEDULER_OPTIONS), ("worker", options.WORKER_OPTIONS)):
-        yield f"## Options of `dask {command}`\n"
-        yield f"`starling {command} --help` describes those that work.\n"
-        yield from _tables(
-            {name: it.support for name, it in known.items() if it.support.status is not SupportStatus.WORKS}
-        )
+    yield "## Command-line options\n"
+    yield "`starling scheduler --help` and `starling worker --help` describe the effect of each of Dask's options.\n"
 
 
 def _tables(supports: Mapping[str, Support]) -> Iterator[str]:

@@ -13,47 +13,47 @@ from typing import Final
 from starling._settings.support import Support, no_effect, warns, works
 
 _AS_IN_DASK: Final = works("")
-_LOOP: Final = no_effect("Connections need no event loop, and coroutines run on the caller's or on Starling's own.")
-_TRANSFERS: Final = no_effect("A client connects to workers where it can, and else uses a relay.")
-_REASON: Final = no_effect("It only labels a line in Dask's log.")
-_CLOSING: Final = no_effect("Closing does not wait for tasks, and has a deadline of its own.")
+_LOOP: Final = no_effect("Connections need no event loop. Coroutines run on the caller's loop or on Starling's.")
+_TRANSFERS: Final = no_effect("A client connects to workers directly if it can, and otherwise uses a relay.")
+_REASON: Final = no_effect("The reason only labels a line in Dask's log.")
+_CLOSING: Final = no_effect("Closing does not wait for tasks, and uses its own timeout.")
 _PLUMBING: Final = no_effect("It is undocumented, and serves Dask's own implementation.")
 _LEAK_CHECKS: Final = no_effect("It selects Dask's checks for leaks in its own servers.")
 _CONSTRUCTOR: Final = no_effect("Programs get these objects from the client, and do not construct them so.")
 _INHERITED_HOOK: Final = no_effect("These plugins run on the workers, and need no hooks in the scheduler.")
-_NEVER_CALLED: Final = warns("It is not called: plugins observe only workers, task completions and events.")
-_PICKLES: Final = warns("All values are sent as pickles. Dask's own names are accepted if they include `pickle`.")
-_NO_NANNIES: Final = warns("Nodes watch their own processes, so `nanny=True` reaches the workers.")
+_NEVER_CALLED: Final = warns("The hook is never called: plugins observe only workers, finished tasks and events.")
+_PICKLES: Final = warns("All values are pickled. A list of Dask's own serializers is accepted if it includes `pickle`.")
+_NO_NANNIES: Final = warns("There is no nanny, so the call goes to the workers.")
 
 ROWS: Final[dict[str, Support]] = {
     # These work, but differ.
-    "Client.{who_has,has_what,nbytes}": works("They know only the keys of this client's futures."),
-    "Client.dump_cluster_state": works("It has the tasks of this client's futures, and none of Dask's internal state."),
-    "Client.benchmark_hardware": works("`network` is the rate of a task's inputs, for up to 4 pairs of workers."),
+    "Client.{who_has,has_what,nbytes}": works("The result covers only the keys of this client's futures."),
+    "Client.dump_cluster_state": works("The dump contains only this client's tasks, and no internal state of Dask."),
+    "Client.benchmark_hardware": works("`network` is the transfer rate between up to 4 pairs of workers."),
     "Worker.stop": works("The worker leaves the cluster."),
-    "Client.get_versions": works("The scheduler's versions are `None`, since it runs no Python."),
-    "Client.retry": works("It resets only the given futures, and not their failed dependencies or dependents."),
-    "Client.{replicate,rebalance}(workers=)": warns("The scheduler chooses the workers: leave it out."),
+    "Client.get_versions": works("The scheduler runs no Python, so its versions are `None`."),
+    "Client.retry": works("Only the given futures are reset, and not their failed dependencies or dependents."),
+    "Client.{replicate,rebalance}(workers=)": warns("The scheduler chooses the workers: omit the argument."),
     "Client.shutdown": works(
-        "It leaves a cluster of `--role scheduler` running, and so a `LocalCluster` that was passed in. It needs the "
-        "secret, and warns with a ticket."
+        "A cluster started with `--role scheduler` keeps running, as does a `LocalCluster` that you passed in, except "
+        "after `as_distributed()`. A client with a ticket instead of the secret only gets a warning."
     ),
-    "Client.scheduler_info": works("Names are strings, and `metrics` has only CPU time, memory and counts of tasks."),
-    "Client.restart_workers": works("It replaces the Python processes. The worker keeps its address and results."),
-    "Client.profile": works("`plot` gives a flame graph in HTML. The samples of a process end with it."),
+    "Client.scheduler_info": works("Worker names are strings. `metrics` holds only CPU time, memory and task counts."),
+    "Client.restart_workers": works("Only the Python processes restart. The worker keeps its address and results."),
+    "Client.profile": works("`plot` gives a flame graph in HTML. A process's samples are lost when it exits."),
     "Client.profile({server,scheduler}=)": warns("Nodes run no Python: use `starling profile`."),
-    "Client.call_stack": works("It has only the task's own frames, and omits a process that holds the GIL for 3 s."),
+    "Client.call_stack": works("Stacks show only the task's frames. A process that holds the GIL for 3 s is omitted."),
     "distributed.Reschedule": works(
-        "The task waits on its first worker while others try it. With `resources` or `cores` it runs again there."
+        "Other workers try the task in turn. A task with `resources` or `cores` stays on its first worker."
     ),
-    "distributed.Scheduler": works("`run_on_scheduler` reaches another instance than the one that you have started."),
-    "distributed.Nanny": works("It has its worker's address, and `kill` closes it."),
-    "distributed.LocalCluster": works("Its `workers` are descriptions, and not `Nanny` objects."),
-    "dask_jobqueue.JobQueueCluster.scale": works("Its second positional argument is `memory`: write `jobs=`."),
-    "Future.type": works("It runs a task if the result exceeds 16 KiB."),
-    "Lock.locked": works("It tells whether this object holds the lock. `get_value` asks the cluster."),
+    "distributed.Scheduler": works("`run_on_scheduler` gets a separate object, and not the instance that you started."),
+    "distributed.Nanny": works("A nanny shares its worker's address, and `kill` closes the nanny too."),
+    "distributed.LocalCluster": works("`workers` holds descriptions, and not `Nanny` objects."),
+    "dask_jobqueue.JobQueueCluster.scale": works("The second positional argument is `memory`: write `jobs=`."),
+    "Future.type": works("Reading the attribute runs a task if the result exceeds 16 KiB."),
+    "Lock.locked": works("The result is true only if this object holds the lock. `get_value` asks the cluster."),
     "progress({multi,complete,group_by}=)": works("There is one bar, for the given futures."),
-    "distributed.span": works("It yields an id, but the dashboard groups tasks by function."),
+    "distributed.span": works("A span yields an id, but the dashboard groups tasks by function."),
     # Hooks, and parameters that a decorator or `**options` receives.
     "SchedulerPlugin.{add_client,remove_client,restart,update_graph,valid_workers_downscaling}": _NEVER_CALLED,
     "{*Install,InstallPlugin,UploadDirectory}.{add_*,remove_*,before_close,close,log_event,restart,start,update_graph,"
@@ -68,20 +68,20 @@ ROWS: Final[dict[str, Support]] = {
     "{Base,Eager}ActorFuture.result(timeout=)": _AS_IN_DASK,
     "{loop,loop_in_thread,cluster_fixture,client,client_no_amm,client_secondary,throws}(*=)": _AS_IN_DASK,
     "{dumps,loads,iscoroutinefunction,raises_with_cause}(*=)": _AS_IN_DASK,
-    # These cannot matter.
+    # These are safe to ignore.
     "*({loop,io_loop}=)": _LOOP,
     "*.{close,close_gracefully,kill,restart,stop}(reason=)": _REASON,
     "{SpecCluster,Scheduler,Worker,Nanny}.close({timeout,executor_wait,nanny}=)": _CLOSING,
     "{Client,*Cluster}.close(timeout=)": _AS_IN_DASK,
     "Nanny.{kill,restart}(timeout=)": _CLOSING,
     "*Cluster({silence_logs,quiet}=)": no_effect("Nodes log only errors, unless `STARLING_LOG` is set."),
-    "*Cluster(scheduler_sync_interval=)": no_effect("A cluster asks its scheduler when it needs an answer."),
+    "*Cluster(scheduler_sync_interval=)": no_effect("A cluster queries its scheduler on demand."),
     "{LocalCluster,dask_jobqueue.Job}(protocol=)": no_effect("Starling has one transport, encrypted TCP."),
     "LocalCluster(worker_dashboard_address=)": no_effect("The scheduler's dashboard shows all workers."),
     "dask_jobqueue.Job(nanny=)": no_effect("Tasks always run in subprocesses, which the worker replaces itself."),
-    "dask_jobqueue.LocalJob({queue,project,resource_spec,walltime}=)": no_effect("dask-jobqueue ignores it too."),
-    "{Client,Future}.cancel({reason,msg}=)": no_effect("It only words the message of the cancellation."),
-    "Client.cancel(force=)": no_effect("A task belongs to the client that has submitted it."),
+    "dask_jobqueue.LocalJob({queue,project,resource_spec,walltime}=)": no_effect("dask-jobqueue ignores these too."),
+    "{Client,Future}.cancel({reason,msg}=)": no_effect("These only change the error message."),
+    "Client.cancel(force=)": no_effect("Clients do not share tasks."),
     "Scheduler.retire_workers({close_workers,remove,stimulus_id}=)": no_effect("Retired workers always exit."),
     "{serialize,register_generic}({iterate_collection,serializer_name}=)": no_effect(
         "Registered serializers apply at any depth of a value."
@@ -101,11 +101,11 @@ ROWS: Final[dict[str, Support]] = {
     "Client(heartbeat_interval=)": no_effect("Heartbeats are sent outside Python, at a fixed interval."),
     "Client.replicate(branching_factor=)": no_effect("Workers fetch their copies from any holder."),
     "Client.restart(wait_for_workers=)": no_effect("Workers stay connected, and only their processes are replaced."),
-    "Client.unregister_worker_plugin(nanny=)": no_effect("Both kinds of plugins share one set of names."),
+    "Client.unregister_worker_plugin(nanny=)": no_effect("Worker and nanny plugins share one namespace."),
     "{Client.get_task_stream,get_task_stream}({filename,bokeh_resources}=)": no_effect(
-        "It belongs to `plot`, which raises an error: `performance_report` draws the tasks."
+        "These apply only to `plot`, which raises an error: use `performance_report`."
     ),
-    "Variable.set(timeout=)": no_effect("Setting a variable does not wait for anything but the cluster."),
+    "Variable.set(timeout=)": no_effect("Setting a variable waits only for the cluster's reply."),
     "worker_client(timeout=)": no_effect("A task uses its worker's connection."),
     "get_client(resolve_address=)": no_effect("Addresses are always compared after resolving them."),
     "futures_of(client=)": no_effect("Each future knows its client."),
@@ -119,11 +119,11 @@ ROWS: Final[dict[str, Support]] = {
     "{Actor,ActorFuture,Future,KilledWorker,FutureCancelledError,FuturesCancelledError}(*=)": _CONSTRUCTOR,
     # These warn, or raise an error with advice.
     "Client({serializers,deserializers}=)": _PICKLES,
-    "Client(extensions=)": warns("The client does not create them."),
+    "Client(extensions=)": warns("The client creates no extensions."),
     "{Client,*Cluster}(security=)": warns(
-        "`True` and `Security.temporary()` are accepted. Give the cluster's secret in place of certificates."
+        "`True` and `Security.temporary()` are accepted. Use the cluster's secret instead of certificates."
     ),
-    "Security.{tls_*,require_encryption,extra_conn_args}": warns("A certificate or key is refused when it is used."),
+    "Security.{tls_*,require_encryption,extra_conn_args}": warns("Using a certificate or key raises an error."),
     "Worker.close_gracefully(restart=)": warns("Start a new worker, or use a `Nanny`."),
     "Client.current(allow_global=)": warns("Outside `as_current`, the default client is returned."),
     "Client.{run,get_worker_logs}(nanny=)": _NO_NANNIES,

@@ -3,7 +3,7 @@
 from typing import Final
 
 _NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `run` or `run_on_scheduler`"
-_NO_NANNY: Final = "each node watches its own Python processes: use Nanny, or start `starling worker`"
+_NO_NANNY: Final = "each node supervises its own Python processes: use Nanny, or start `starling worker`"
 _PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `dask_serialize`"
 _RECORD: Final = "use `starling explain`, or start the scheduler with `--record` and use `starling replay`"
 
@@ -12,7 +12,7 @@ REFUSED: Final = {
     "distributed.get_task_metadata": "use `get_task_stream`",
     "distributed.rpc": _NO_COMMS,
     "distributed.utils_test.*": "this helper depends on the internals of Dask's scheduler, workers or connections",
-    "distributed.widgets": "clients, clusters and futures show themselves in a notebook",
+    "distributed.widgets": "notebooks display clients, clusters and futures without widgets",
     "distributed.client.AsCompleted": "use `as_completed`",
     "distributed.comm.*": _NO_COMMS,
     "distributed.comm.tcp.*": _NO_COMMS,
@@ -28,13 +28,13 @@ _BY_MODULE: Final = {
     "the dashboard is not a Bokeh application: use it, or its `/metrics`": "bokeh dashboard http",
     "the scheduler is not a Python program: use a Client or a SchedulerPlugin": "active_memory_manager broker chaos "
     "event multi_lock publish queues recreate_tasks scheduler semaphore shuffle spans stealing variable",
-    "a worker's node is not a Python program: use `get_worker`, `Client.run` or a WorkerPlugin": "diskutils gc node "
+    "only a worker's subprocesses run Python: use `get_worker`, `Client.run` or a WorkerPlugin": "diskutils gc node "
     "preloading process proctitle spill system system_monitor threadpoolexecutor worker worker_memory "
     "worker_state_machine",
     "use the dashboard, `Client.profile`, `get_task_stream` or a plugin": "diagnostics profile versions",
     _RECORD: "cluster_dump",
     "use the cluster classes, or subclass SpecCluster": "cli deploy exceptions",
-    "it is a helper of Dask's own implementation, so copy what you need of it": "_signals actor client collections "
+    "this helper is internal to Dask, so copy the code that you need": "_signals actor client collections "
     "compatibility config counter itertools metrics objects pytest_resourceleaks security utils",
 }
 INTERNAL_MODULES: Final = {
@@ -42,7 +42,7 @@ INTERNAL_MODULES: Final = {
 }
 """The advice for the remaining names of these modules and their submodules, whether or not the shim has the module."""
 
-_NODE: Final = "its node is not a Python object, so ask the client"
+_NODE: Final = "the worker's state is not held in Python, so ask the client"
 MEMBERS: Final = {
     "Client": {
         "amm": "use `replicate` and `rebalance`",

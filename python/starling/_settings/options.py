@@ -16,9 +16,9 @@ class Option(NamedTuple):
     support: Support
 
 
-NO_NANNY: Final = no_effect("Tasks always run in subprocesses, which the worker replaces itself, without a port.")
-NO_WORKER_DASHBOARD: Final = no_effect("A worker serves no page: the scheduler's dashboard shows all workers.")
-CONTACT_ADDRESS: Final = no_effect("A worker that others cannot reach where it listens is reached through a relay.")
+NO_NANNY: Final = no_effect("Tasks always run in subprocesses, which the worker replaces itself.")
+NO_WORKER_DASHBOARD: Final = no_effect("The scheduler's dashboard shows all workers.")
+CONTACT_ADDRESS: Final = no_effect("A worker whose listening address is unreachable is reached through a relay.")
 DASHBOARD_PREFIX: Final = warns("The dashboard has no prefix: let the proxy strip it, and set the dashboard's link.")
 JUPYTER: Final = warns("The scheduler runs no Python: start Jupyter beside it.")
 WORKER_CLASS: Final = warns("Workers have no Python class to replace: set them up with a preload or a `WorkerPlugin`.")
@@ -26,7 +26,7 @@ WORKER_CLASS: Final = warns("Workers have no Python class to replace: set them u
 _COMMON: Final = {
     "--interface": Option("NAME", works("The network interface to listen on, such as `ib0`.")),
     "--protocol": Option(
-        "NAME", works("`tcp` and `tls` both give encrypted TCP. Any other warns, and gives the same.")
+        "NAME", works("`tcp` and `tls` both give encrypted TCP. Any other protocol does too, with a warning.")
     ),
     "--pid-file": Option("FILE", works("A file that holds the process id while the node runs.")),
     "--tls-ca-file": Option("FILE", table.CERTIFICATES),
@@ -47,7 +47,7 @@ SCHEDULER_OPTIONS: Final[dict[str, Option]] = {
     "--dashboard-prefix": Option("PREFIX", DASHBOARD_PREFIX),
     "--jupyter": Option(None, JUPYTER),
     "--show": Option(None, warns("No browser is opened: `starling dashboard` prints the link.")),
-    "--use-xheaders": Option("BOOLEAN", no_effect("Dask has deprecated it, and ignores it too.")),
+    "--use-xheaders": Option("BOOLEAN", no_effect("Dask ignores this deprecated option too.")),
 }
 
 WORKER_OPTIONS: Final[dict[str, Option]] = {
@@ -65,7 +65,9 @@ WORKER_OPTIONS: Final[dict[str, Option]] = {
     "--lifetime": Option("TIME", table.LIFETIME),
     "--lifetime-stagger": Option("TIME", table.LIFETIME_STAGGER),
     "--lifetime-restart": Option(None, table.LIFETIME_RESTART),
-    "--preload": Option("SCRIPT", works("A script that each process runs at its start. It gets unknown arguments.")),
+    "--preload": Option(
+        "SCRIPT", works("A script that each process runs at its start. Unknown options go to the script.")
+    ),
     **_COMMON,
     "--contact-address": Option("ADDRESS", CONTACT_ADDRESS),
     "--nanny": Option(None, NO_NANNY),

@@ -17,51 +17,52 @@ class Setting(NamedTuple):
 
 # Options and keyword arguments share these.
 CERTIFICATES: Final = warns("Starling uses no certificates: the cluster's secret authenticates all connections.")
-HANDLERS: Final = warns("There are no handlers to block: limit what a client may do with a ticket.")
+HANDLERS: Final = warns("There are no handlers to block: use a ticket to limit what a client may do.")
 NANNY_PRELOAD: Final = warns("There is no nanny: use a worker preload, or `distributed.nanny.environ`.")
 SCHEDULER_PRELOAD: Final = warns(
     "The scheduler runs no Python: pass the `dask_setup` function to `Client.run_on_scheduler`."
 )
 HEARTBEATS: Final = no_effect(
-    "Heartbeats are sent outside Python, so a task that holds the GIL cannot delay them. A node that was silent may "
-    "join again."
+    "Heartbeats are sent outside Python, so the GIL cannot delay them. A node that timed out may rejoin."
 )
 PROTOCOL: Final = warns("Starling has one transport, encrypted TCP: select a fast network with `interface`.")
-VALIDATION: Final = no_effect("It turns on assertions in Dask's own state machines.")
-ALLOWED_FAILURES: Final = works("A task fails once more workers or processes than this have died while running it.")
+VALIDATION: Final = no_effect("Only Dask's own state machines have these assertions.")
+ALLOWED_FAILURES: Final = works("The number of workers or processes that may die while running a task before it fails.")
 IDLE_TIMEOUT: Final = works("The cluster shuts down after this time without tasks.")
 LIFETIME: Final = works("The worker finishes its tasks, hands over its results and leaves after this time.")
-LIFETIME_STAGGER: Final = works("It varies each worker's lifetime at random, by up to this time.")
+LIFETIME_STAGGER: Final = works("Each worker's lifetime varies at random, by up to this time.")
 LIFETIME_RESTART: Final = works("A new worker replaces the one whose lifetime is over.")
 PRELOAD: Final = works("Each process of a worker runs these scripts, with these arguments, before its first task.")
-PROFILER: Final = no_effect("Profiles count in units of 10 ms, and the profiler chooses its own interval.")
+PROFILER: Final = no_effect("The profiler chooses its own interval, and counts in units of 10 ms.")
 
-_ADAPTIVE: Final = works("It is the default of that argument of `adapt`.")
-_BOKEH: Final = no_effect("It configures Dask's Bokeh application, and Starling's dashboard is another program.")
+_ADAPTIVE: Final = works("Each key is the default for the same argument of `adapt`.")
+_BOKEH: Final = no_effect("Starling's dashboard does not use Bokeh.")
 _CLIENT_PRELOAD: Final = works("Each new client runs these scripts, with these arguments.")
 _COMPRESSION: Final = warns("Transfers and spill files are not compressed: compress large results in the task.")
-_COMPUTATIONS: Final = no_effect("It filters the source code that Dask's scheduler stores, and Starling sends none.")
+_COMPUTATIONS: Final = no_effect("Starling's scheduler stores no source code of computations.")
 _DASHBOARD_TLS: Final = warns("The dashboard has a token but no TLS: reach it through an SSH tunnel or a proxy.")
 _DURATIONS: Final = warns(
-    "The scheduler measures the run time of each function: give `adapt` a `minimum` to start workers before that."
+    "The scheduler measures the run time of each function: pass `minimum` to `adapt` to start workers earlier."
 )
 _ENVIRON: Final = works(
-    "Each process of a worker starts with these variables, unless the worker's environment has them. `null` removes a "
+    "Each process of a worker starts with these variables, unless the worker's environment sets them. `null` removes a "
     "default."
 )
-_ESTIMATES: Final = no_effect("It tunes a heuristic of Dask's scheduler, which Starling's scheduler does not have.")
-_EVENT_LOOP: Final = no_effect("It concerns the Python event loop of Dask's servers, and Starling's nodes have none.")
-_FRAMES: Final = no_effect("It tunes Dask's Python transport, and Starling's nodes stream data outside Python.")
-_GPU_METRICS: Final = no_effect("It controls Dask's GPU metrics, and Starling loads no GPU library to collect any.")
-_HISTORY: Final = no_effect("It bounds a buffer in Dask's servers, and Starling's buffers have fixed bounds.")
-_LOGGING: Final = works("It configures Python's `logging` in the client and in the processes of workers.")
-_MONITOR: Final = no_effect("It tunes Dask's system monitor, and Starling measures its workers on request.")
-_P2P: Final = no_effect("Shuffles and rechunks use Starling's own exchanges, under the worker's memory limit.")
-_REBALANCE: Final = warns("`rebalance` evens out the bytes of results, without thresholds: use `replicate` for more.")
-_REPLICAS: Final = no_effect("It tunes Dask's active memory manager, and Starling's scheduler manages copies itself.")
-_RETRIES: Final = no_effect("A failed transfer is always tried again, and a result that is lost is recomputed.")
+_ESTIMATES: Final = no_effect("Starling's scheduler does not use these heuristics.")
+_EVENT_LOOP: Final = no_effect("Nodes run no Python event loop.")
+_FRAMES: Final = no_effect("Nodes stream data outside Python, without Dask's transport.")
+_GPU_METRICS: Final = no_effect("Starling collects no GPU metrics.")
+_HISTORY: Final = no_effect("Starling's buffers have fixed bounds.")
+_LOGGING: Final = works("Python's `logging` is configured in the client and in the worker processes.")
+_MONITOR: Final = no_effect("Starling measures its workers on demand.")
+_P2P: Final = no_effect("Shuffles and rechunks use Starling's own algorithm, under the worker's memory limit.")
+_REBALANCE: Final = warns(
+    "`rebalance` evens out the bytes of results, without thresholds: use `replicate` for more copies."
+)
+_REPLICAS: Final = no_effect("The scheduler manages replicas without an active memory manager.")
+_RETRIES: Final = no_effect("A failed transfer is always retried, and a lost result is recomputed.")
 _ROUTES: Final = warns("The HTTP routes are fixed: serve your own from a plugin, or turn the dashboard off.")
-_TRANSFERS: Final = no_effect("It throttles Dask's Python transport, and Starling's workers bound their own transfers.")
+_TRANSFERS: Final = no_effect("Workers limit their own transfers.")
 
 _IGNORED_MODULES: Final = [
     *("asyncio", "functools", "threading", "datashader", "dask", "debugpy", "distributed", "ipykernel", "coiled"),
@@ -79,20 +80,20 @@ _SCHEDULER: Final[dict[str, tuple[Any, Support]]] = {
     "contact-address": (None, works("The workers of batch and SSH clusters join the scheduler at this address.")),
     "default-data-size": (
         "1kiB",
-        no_effect("The size of each result is known, since it is stored in serialized form."),
+        no_effect("Results are stored serialized, so their sizes are known."),
     ),
     "reuse-broadcast-comm": (True, _FRAMES),
     "events-cleanup-delay": ("1h", _HISTORY),
     "idle-timeout": (None, IDLE_TIMEOUT),
     "no-workers-timeout": (
         None,
-        warns("A task that no worker can run waits, and the client warns: give `result` or `wait` a `timeout`."),
+        warns("A task that no worker can run waits, and the client warns: pass `timeout` to `result` or `wait`."),
     ),
     "work-stealing": (True, works("`false` keeps each task on the worker to which it was first assigned.")),
     "work-stealing-interval": ("1s", _ESTIMATES),
     "worker-saturation": (
         1.1,
-        works("It sets the work that each thread is sent in advance: 1 ms at 1.0, 10 ms at 1.1, and 60 s at `inf`."),
+        works("Each thread gets work in advance: 1 ms of tasks at 1.0, 10 ms at 1.1, and 60 s at `inf`."),
     ),
     "rootish-taskgroup": (5, _ESTIMATES),
     "rootish-taskgroup-dependencies": (5, _ESTIMATES),
@@ -116,7 +117,7 @@ _SCHEDULER: Final[dict[str, tuple[Any, Support]]] = {
     "locks.lease-validation-interval": ("10s", no_effect("A lease expires by its own timer.")),
     "locks.lease-timeout": (
         "30s",
-        works("A lock or semaphore whose holder has crashed is free after this time, from 1 s to 10 minutes."),
+        works("A crashed holder's lock or semaphore is released after this time, from 1 s to 10 minutes."),
     ),
     "http.routes": ([f"distributed.http.{name}" for name in _SCHEDULER_ROUTES], _ROUTES),
     "allowed-imports": (["dask", "distributed"], no_effect("The scheduler imports no modules, and loads no pickles.")),
@@ -133,9 +134,9 @@ _WORKER: Final[dict[str, tuple[Any, Support]]] = {
     "blocked-handlers": ([], HANDLERS),
     "multiprocessing-method": (
         "spawn",
-        warns("Each process is a new interpreter: set it up with a preload, or use `processes=False`."),
+        warns("Processes are never forked from your program: set them up with a preload, or use `processes=False`."),
     ),
-    "use-file-locking": (True, no_effect("It concerns the locks of Dask's own work directories.")),
+    "use-file-locking": (True, no_effect("Only Dask's own work directories use these locks.")),
     "transfer.message-bytes-limit": ("50MB", _TRANSFERS),
     "connections.outgoing": (50, _TRANSFERS),
     "connections.incoming": (10, _TRANSFERS),
@@ -147,7 +148,7 @@ _WORKER: Final[dict[str, tuple[Any, Support]]] = {
     "lifetime.duration": (None, LIFETIME),
     "lifetime.stagger": ("0 seconds", LIFETIME_STAGGER),
     "lifetime.restart": (False, LIFETIME_RESTART),
-    "profile.enabled": (True, works("False stops the sampling for `Client.profile`, in processes that import Dask.")),
+    "profile.enabled": (True, works("`false` stops sampling for `Client.profile`, in processes that import Dask.")),
     "profile.interval": ("10ms", PROFILER),
     "profile.cycle": ("1000ms", PROFILER),
     "profile.low-level": (False, warns("Profiles of Python tasks have only Python frames: use `py-spy --native`.")),
@@ -167,7 +168,7 @@ _WORKER: Final[dict[str, tuple[Any, Support]]] = {
         0.95,
         works("Above this fraction, the largest process is killed, but not its worker. `false` turns that off."),
     ),
-    "memory.max-spill": (False, works("It limits the bytes that a worker spills.")),
+    "memory.max-spill": (False, works("A worker spills at most this many bytes.")),
     "memory.spill-compression": ("auto", _COMPRESSION),
     "memory.monitor-interval": ("100ms", no_effect("Memory is sampled more often as a worker nears its limit.")),
     "http.routes": ([f"distributed.http.{name}" for name in _WORKER_ROUTES], _ROUTES),
@@ -184,7 +185,7 @@ _COMM: Final[dict[str, tuple[Any, Support]]] = {
     "socket-backlog": (2048, _FRAMES),
     "zstd.level": (3, _COMPRESSION),
     "zstd.threads": (0, _COMPRESSION),
-    "timeouts.connect": ("30s", works("It is the default `timeout` of `Client`.")),
+    "timeouts.connect": ("30s", works("This is the default `timeout` of `Client`.")),
     "timeouts.tcp": ("30s", HEARTBEATS),
     "require-encryption": (None, no_effect("Connections between machines are always encrypted.")),
     "tls.ciphers": (None, CERTIFICATES),
@@ -201,18 +202,21 @@ _COMM: Final[dict[str, tuple[Any, Support]]] = {
 }
 
 _OTHERS: Final[dict[str, tuple[Any, Support]]] = {
-    "version": (2, no_effect("It numbers the layout of Dask's file.")),
+    "version": (2, no_effect("The key only identifies the format of Dask's file.")),
     "nanny.preload": ([], NANNY_PRELOAD),
     "nanny.preload-argv": ([], NANNY_PRELOAD),
     "nanny.environ": ({}, _ENVIRON),
     "nanny.pre-spawn-environ.MALLOC_TRIM_THRESHOLD_": (
         65536,
-        works("Another value than the default is passed on. The default is not, since it makes large arrays slow."),
+        works("Dask's default is not applied, since it makes large arrays slow. Any other value is."),
     ),
     "nanny.pre-spawn-environ.OMP_NUM_THREADS": (1, _ENVIRON),
     "nanny.pre-spawn-environ.MKL_NUM_THREADS": (1, _ENVIRON),
     "nanny.pre-spawn-environ.OPENBLAS_NUM_THREADS": (1, _ENVIRON),
-    "client.direct-to-workers": (None, no_effect("A client connects to workers where it can, and else uses a relay.")),
+    "client.direct-to-workers": (
+        None,
+        no_effect("A client connects to workers directly if it can, and otherwise uses a relay."),
+    ),
     "client.heartbeat": ("5s", HEARTBEATS),
     "client.scheduler-info-interval": ("2s", no_effect("`scheduler_info` asks the scheduler at each call.")),
     "client.security-loader": (None, CERTIFICATES),
@@ -244,25 +248,25 @@ _OTHERS: Final[dict[str, tuple[Any, Support]]] = {
     "p2p.storage.buffer": ("100 MiB", _P2P),
     "p2p.storage.disk": (True, _P2P),
     "p2p.threads": (None, _P2P),
-    "dashboard.link": ("{scheme}://{host}:{port}/status", works("It is the template of `dashboard_link`.")),
+    "dashboard.link": ("{scheme}://{host}:{port}/status", works("This is the template of `dashboard_link`.")),
     "dashboard.export-tool": (False, _BOKEH),
     "dashboard.graph-max-items": (5000, _BOKEH),
     "dashboard.prometheus.namespace": (
         "dask",
-        warns("The metrics have names of their own, which begin with `starling_`: relabel them in Prometheus."),
+        warns("The names of the metrics always begin with `starling_`: relabel them in Prometheus."),
     ),
     "admin.large-graph-warning-threshold": ("10MB", no_effect("There is no such warning: large values are scattered.")),
     "admin.tick.interval": ("20ms", _EVENT_LOOP),
     "admin.tick.limit": ("3s", _EVENT_LOOP),
     "admin.tick.cycle": ("1s", _EVENT_LOOP),
-    "admin.max-error-length": (10_000, no_effect("An exception reaches the client as a pickle, at its full length.")),
+    "admin.max-error-length": (10_000, no_effect("Starling truncates only exceptions above 256 KiB.")),
     "admin.log-length": (10_000, warns("A node keeps a fixed number of lines: use `forward_logging` to get them all.")),
     "admin.log-format": (
         "%(asctime)s - %(name)s - %(levelname)s - %(message)s",
-        works("It formats the lines of the loggers that `logging` names, and of `distributed` and `starling`."),
+        works("The format applies to the loggers `distributed` and `starling`, and to the loggers in `logging`."),
     ),
     "admin.low-level-log-length": (1000, _HISTORY),
-    "admin.pdb-on-err": (False, no_effect("It debugs errors inside Dask's scheduler and workers, not those of tasks.")),
+    "admin.pdb-on-err": (False, no_effect("Dask applies the key only to its own errors, not to those of tasks.")),
     "admin.system-monitor.interval": ("500ms", _MONITOR),
     "admin.system-monitor.log-length": (7200, _MONITOR),
     "admin.system-monitor.disk": (True, _MONITOR),
@@ -281,11 +285,11 @@ SETTINGS: Final[dict[str, Setting]] = {
 """The keys for which `distributed` has a default."""
 
 FURTHER_SETTINGS: Final[dict[str, Support]] = {
-    "temporary-directory": works("Results spill there, and each worker's `local_directory` is in it."),
+    "temporary-directory": works("This directory holds spilled results, and each worker's `local_directory`."),
     "scheduler-address": works(
         "`starling worker` joins this scheduler, and so does `Client()` under `python -m starling`."
     ),
-    "client-name": works("It is the default `name` of a client that joins a running cluster."),
+    "client-name": works("This is the default `name` of a client that joins a running cluster."),
     "logging": _LOGGING,
     "logging-file-config": _LOGGING,
     "distributed.logging": _LOGGING,
