@@ -17,6 +17,7 @@ use starling_runtime::mesh::{Link, Offence};
 use tokio::sync::Semaphore;
 
 use crate::actors::{Actors, scope};
+use crate::flow::large_buffers::note_buffer;
 use crate::flow::send_queue::SendQueue;
 use crate::flow::tells::TellBatch;
 use crate::hosting::hosted::HostedActor;
@@ -145,6 +146,7 @@ struct ServedLink {
 
 impl ServedLink {
     fn handle_frame(&mut self, peer: NodeId, frame: &[u8]) -> Result<(), ProtocolError> {
+        note_buffer(frame.len());
         let actors = self.actors.clone();
         // Addresses inside messages belong to this node.
         scope(&actors, || {

@@ -11,13 +11,13 @@ use serde::Serialize;
 use starling_runtime::mesh::LinkSender;
 use tokio::sync::Notify;
 
+use crate::flow::large_buffers::{LARGE_BYTES, note_buffer};
+
 /// The number of queued bytes above which asynchronous senders wait (backpressure).
 const BACKPRESSURE_BYTES: usize = 8 * 1024 * 1024;
 /// The number of queued bytes above which the link is closed, since the receiver does not read. The sender's requests
 /// limit the size of answers.
 const BUFFER_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The size above which a payload is moved instead of copied.
-const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// The writing side of a link.
 pub(crate) struct SendQueue {
@@ -89,6 +89,7 @@ impl SendQueue {
         item: &T,
         payload: &mut Vec<u8>,
     ) -> Result<(), Closed> {
+        note_buffer(payload.len());
         self.add(urgency, |state| state.push_with_payload(item, payload))
     }
 
@@ -188,7 +189,7 @@ impl SendQueueState {
         let empty_length = self.buffer.pop();
         debug_assert_eq!(empty_length, Some(0));
         encode(&payload.len(), &mut self.buffer);
-        if payload.len() <= COPIED_BYTES_MAX {
+        if payload.len() <= LARGE_BYTES {
             self.buffer.extend_from_slice(payload);
         } else {
             self.frames_bytes += self.buffer.len() + payload.len();
@@ -249,7 +250,7 @@ mod tests {
     #[test]
     fn an_item_has_the_same_bytes_whether_its_payload_is_moved_or_copied() {
         let (queue, mut expected) = (SendQueue::new(), Vec::new());
-        for size in [0, 127, 128, COPIED_BYTES_MAX, COPIED_BYTES_MAX + 1, 3_000_000, 1] {
+        for size in [0, 127, 128, LARGE_BYTES, LARGE_BYTES + 1, 3_000_000, 1] {
             let payload = vec![size as u8; size];
             let tell = |payload| ToHost::Tell { target: 1, message: 2, payload };
             let ask = |payload| ToHost::Ask { target: 1, message: 2, ask: 300, payload };

@@ -24,6 +24,7 @@ use tokio::time::{Instant, timeout};
 use crate::deadlock::graph::WaitKind;
 use crate::deadlock::waits::Waits;
 use crate::flow::byte_window::ByteWindow;
+use crate::flow::large_buffers::note_buffer;
 use crate::flow::send_queue::{Closed, SendQueue, Urgency};
 use crate::flow::tells::LostTells;
 use crate::links::bindings::Bindings;
@@ -351,6 +352,7 @@ impl RemotePeer {
     }
 
     fn handle_frame(&self, frame: &Bytes) -> Result<(), postcard::Error> {
+        note_buffer(frame.len());
         let mut rest: &[u8] = frame;
         while !rest.is_empty() {
             let (item, remaining) = postcard::take_from_bytes::<ToSender<'_>>(rest)?;

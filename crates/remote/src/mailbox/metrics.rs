@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The number of messages that are all timed after each [`restart_sampling`].
 const UNSAMPLED_MESSAGES: u32 = 1_000;
+/// The same for an inline actor, where timing a message would be a fifth of its whole cost.
+const UNSAMPLED_INLINE_MESSAGES: u32 = 100;
 /// Of further messages, one in this many is timed. It is a prime, so that alternating message types are all sampled.
 const SAMPLE_STRIDE: u32 = 17;
 const BUCKETS: usize = HandlingTimes::BOUNDS.len() + 1;
@@ -33,8 +35,8 @@ pub struct ActorMetrics {
     pub handling_times: HandlingTimes,
 }
 
-/// A histogram of handling times. Above about 10,000 messages a second it is estimated from a sample, so its count may
-/// differ a little from the number of handled messages.
+/// A histogram of handling times. Above about 10,000 messages a second, or 1,000 for an inline actor, it is estimated
+/// from a sample, so its count may differ a little from the number of handled messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HandlingTimes {
@@ -75,8 +77,8 @@ pub(crate) fn restart_sampling() {
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct HandlerStats {
-    /// True if handlers may end on several threads at once, as those of an inline actor do.
-    is_concurrent: bool,
+    /// The handlers of an inline actor may end on several threads at once.
+    is_inline: bool,
     /// The number of handlers that their callers are running. They count in no window.
     inline_calls: AtomicU32,
     /// The number of handlers that have started in the sampling period `period`.
@@ -120,8 +122,8 @@ impl Drop for InlineCallGuard<'_> {
 }
 
 impl HandlerStats {
-    pub(crate) fn new(is_concurrent: bool) -> HandlerStats {
-        HandlerStats { is_concurrent, ..HandlerStats::default() }
+    pub(crate) fn new(is_inline: bool) -> HandlerStats {
+        HandlerStats { is_inline, ..HandlerStats::default() }
     }
 
     #[inline]
@@ -143,7 +145,8 @@ impl HandlerStats {
         }
         let recent = self.recent.load(Ordering::Relaxed).wrapping_add(1);
         self.recent.store(recent, Ordering::Relaxed);
-        let weight = match recent.saturating_sub(UNSAMPLED_MESSAGES) {
+        let unsampled = if self.is_inline { UNSAMPLED_INLINE_MESSAGES } else { UNSAMPLED_MESSAGES };
+        let weight = match recent.saturating_sub(unsampled) {
             0 => 1,
             excess if excess.is_multiple_of(SAMPLE_STRIDE) => SAMPLE_STRIDE,
             _ => return None,
@@ -159,7 +162,7 @@ impl HandlerStats {
     /// Counts a message. A timed one has its handling time, and the number of messages that it stands for.
     pub(crate) fn record(&self, timed: Option<(Duration, u64)>) {
         let add = |counter: &AtomicU64, amount: u64| {
-            if !self.is_concurrent {
+            if !self.is_inline {
                 // Only the actor's thread writes, so the counters need no atomic addition.
                 counter.store(counter.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
             } else if amount > 0 {

@@ -11,6 +11,7 @@ use super::context::{InlineActor, InlineContext};
 use super::mailbox::{InlineSender, Mailbox};
 use super::response::{Response, open_response};
 use super::task::InlineReceiver;
+use super::turn::spend_microseconds;
 use crate::mailbox::delivery::{Delivered, Delivery, QueuedMessage, is_synchronous};
 use crate::mailbox::kinds::{DeliveryContext, HostedContext};
 use crate::mailbox::metrics::Sample;
@@ -95,5 +96,6 @@ pub(super) fn run_handler<A: InlineActor + Handler<M>, M: RemoteMessage>(
         let time = if matches!(response, Response::Ready(_)) { sample.stop() } else { sample.elapsed() };
         context.handler_time.add(time);
     }
+    spend_microseconds(context.handler_time.microseconds());
     (response, sample)
 }

@@ -32,6 +32,10 @@ impl HandlerTime {
         self.average_ns = (self.average_ns * (AVERAGE_WEIGHT - 1) + time_ns) / AVERAGE_WEIGHT;
     }
 
+    pub(super) fn microseconds(self) -> u32 {
+        self.average_ns / 1_000
+    }
+
     pub(super) fn is_fast(self) -> bool {
         self.average_ns < FAST_HANDLER_MAX.subsec_nanos()
     }

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use tokio::runtime::{self, EnterGuard, Handle};
 use tokio::task;
 
-/// The number of handlers in a turn.
-const HANDLERS_MAX: u32 = 64;
+/// The budget of a turn. A handler costs one unit, and another for each microsecond that it usually takes.
+const BUDGET_MAX: u32 = 256;
 /// The number of calls that may be nested in each other.
 const DEPTH_MAX: u32 = 8;
 
 thread_local! {
     /// 0 outside of a turn.
     static DEPTH: Cell<u32> = const { Cell::new(0) };
-    /// The number of further handlers that the turn may take on.
+    /// What is left of the turn's budget.
     static BUDGET: Cell<u32> = const { Cell::new(0) };
     /// Each entry has been paid for from the budget.
     static DEFERRED: RefCell<VecDeque<Arc<dyn Deferred>>> = const { RefCell::new(VecDeque::new()) };
@@ -43,7 +43,7 @@ pub(crate) fn is_in_turn() -> bool {
 pub(super) fn take_turn<T>(handle: impl FnOnce() -> T) -> Option<T> {
     let depth = DEPTH.get();
     if depth == 0 {
-        BUDGET.set(HANDLERS_MAX);
+        BUDGET.set(BUDGET_MAX);
     } else if depth >= DEPTH_MAX || !spend_budget() {
         return None;
     }
@@ -85,6 +85,12 @@ fn pop_deferred() -> Option<Arc<dyn Deferred>> {
 #[inline]
 pub(super) fn spend_budget() -> bool {
     BUDGET.replace(BUDGET.get().saturating_sub(1)) > 0
+}
+
+/// Charges the turn for the time of a handler that has run.
+#[inline]
+pub(super) fn spend_microseconds(microseconds: u32) {
+    BUDGET.set(BUDGET.get().saturating_sub(microseconds));
 }
 
 /// Lets the turn take on no further handler, since they would have to wait for a slow one.
