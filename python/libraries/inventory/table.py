@@ -32,7 +32,7 @@ ROWS: Final[dict[str, Support]] = {
     "Client.benchmark_hardware": works("`network` is the transfer rate between up to 4 pairs of workers."),
     "Worker.stop": works("The worker leaves the cluster."),
     "Client.get_versions": works("The scheduler runs no Python, so its versions are `None`."),
-    "Client.retry": works("Only the given futures are reset, and not their failed dependencies or dependents."),
+    "Client.retry": works("Failed dependencies run again too, but only the given futures change their status."),
     "Client.{replicate,rebalance}(workers=)": warns("The scheduler chooses the workers: omit the argument."),
     "Client.shutdown": works(
         "A cluster started with `--role scheduler` keeps running, as does a `LocalCluster` that you passed in, except "
