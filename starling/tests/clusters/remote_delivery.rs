@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use starling::actix::fut::wrap_future;
 use starling::actix::{
@@ -377,6 +378,20 @@ async fn a_broadcast_reaches_more_than_ten_thousand_members_of_a_node() {
     let broadcast = with_timeout(peer.actors().group::<Worker>("workers").broadcast(Count)).await;
     assert_eq!((broadcast.reached.len(), broadcast.failed.len()), (10_001, 0));
     until(|| worker.done() == 10_001).await;
+}
+
+#[starling::actix::test]
+async fn a_loop_of_tells_yields_long_before_the_window_is_full() {
+    let (host, peer) = two_nodes().await;
+    for (sender, name) in [(&host, "local"), (&peer, "remote")] {
+        let (addr, worker) = register(&host, sender, name).await;
+        addr.tell(Count).await.unwrap();
+        tokio::task::yield_now().await;
+        let completed = (0..1_000).filter_map(|_| addr.tell(Count).now_or_never()).count() as u64;
+        assert!((1..1_000).contains(&completed), "{completed}");
+        with_timeout(addr.flush()).await.unwrap();
+        assert_eq!(worker.done(), 1 + completed);
+    }
 }
 
 /// Logs the number of the remaining hops, and goes on to the last of them.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, ActorContext, Handler, Message};
 use starling::testing::TestCluster;
@@ -13,6 +13,7 @@ use starling::{
     RemoteAddr, RemoteError, RemoteMessage, Restart, Snapshot, SpawnError,
 };
 use starling_remote::SNAPSHOT_BYTES_MAX;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::kind::{self, Context};
@@ -342,29 +343,48 @@ async fn voters_without_data_directories_refuse_snapshots_unless_they_are_in_mem
     assert_eq!(send(&account, Request::Add(1)).await, Ok(1));
 }
 
-kind::ordinary_only! {
-    use futures::future::join;
-    use starling::actix::AtomicResponse;
-    use starling::actix::fut::wrap_future;
-    use tokio::sync::oneshot;
+/// Takes no other message until the test lets it go on.
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "()")]
+#[remote(Account)]
+struct Pause;
 
-    /// Takes no other message until the test lets it go on.
-    #[derive(Serialize, Deserialize, Message, RemoteMessage)]
-    #[rtype(result = "()")]
-    #[remote(Account)]
-    struct Pause;
+static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
 
-    static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
+impl Handler<Pause> for Account {
+    type Result = kind::Exclusive<Account, ()>;
 
-    impl Handler<Pause> for Account {
-        type Result = AtomicResponse<Account, ()>;
-
-        fn handle(&mut self, _: Pause, _: &mut Context<Account>) -> Self::Result {
-            let resume = RESUME.lock().unwrap().take().unwrap();
-            AtomicResponse::new(Box::pin(wrap_future(async { resume.await.unwrap() })))
-        }
+    fn handle(&mut self, _: Pause, context: &mut Context<Account>) -> Self::Result {
+        let resume = RESUME.lock().unwrap().take().unwrap();
+        kind::exclusively(context, async { resume.await.unwrap() })
     }
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_atomic_handler_holds_up_no_earlier_answer() {
+    let (_leader, host) = leader_and_host().await;
+    let account = with_timeout(host.spawn::<Account>("paused", ())).await.unwrap();
+    assert_eq!(send(&account, Request::AddPadded(100_000)).await, Ok(1));
+    let cases: &[_] = if kind::IS_CHANGE_EXCLUSIVE { &[(false, 3), (true, 6)] } else { &[(false, 3)] };
+    for &(is_atomic, expected) in cases {
+        let (resume_tx, resume_rx) = oneshot::channel();
+        *RESUME.lock().unwrap() = Some(resume_rx);
+        account.tell(Request::AddSlowly).await.unwrap();
+        let earlier = async {
+            let answer = if is_atomic {
+                account.send(AddTwice { stops: false }).await
+            } else {
+                account.send(Request::Add(1)).await
+            };
+            resume_tx.send(()).unwrap();
+            answer
+        };
+        let answers = with_timeout(join(earlier, account.send(Pause).into_future())).await;
+        assert_eq!(answers, (Ok(expected), Ok(())));
+    }
+}
+
+kind::ordinary_only! {
     #[tokio::test(flavor = "multi_thread")]
     async fn no_snapshot_has_half_of_an_atomic_handler() {
         let (_leader, host) = leader_and_host().await;
@@ -373,28 +393,5 @@ kind::ordinary_only! {
         assert!(answers.iter().all(Result::is_ok), "{answers:?}");
         let totals = snapshots_of("atomic");
         assert!(totals.contains(&40) && totals.iter().all(|total| total.is_multiple_of(2)), "{totals:?}");
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn an_atomic_handler_holds_up_no_earlier_answer() {
-        let (_leader, host) = leader_and_host().await;
-        let account = with_timeout(host.spawn::<Account>("paused", ())).await.unwrap();
-        assert_eq!(send(&account, Request::AddPadded(100_000)).await, Ok(1));
-        for (is_atomic, expected) in [(false, 3), (true, 6)] {
-            let (resume_tx, resume_rx) = oneshot::channel();
-            *RESUME.lock().unwrap() = Some(resume_rx);
-            account.tell(Request::AddSlowly).await.unwrap();
-            let earlier = async {
-                let answer = if is_atomic {
-                    account.send(AddTwice { stops: false }).await
-                } else {
-                    account.send(Request::Add(1)).await
-                };
-                resume_tx.send(()).unwrap();
-                answer
-            };
-            let answers = with_timeout(join(earlier, account.send(Pause).into_future())).await;
-            assert_eq!(answers, (Ok(expected), Ok(())));
-        }
     }
 }

@@ -12,7 +12,7 @@ use tokio::task::{Id as TaskId, try_id};
 pub(super) type Ticket = u64;
 
 /// A task, or `None` for all code outside of tasks.
-type Sender = Option<TaskId>;
+pub(super) type Sender = Option<TaskId>;
 
 /// The number of senders without a waiting call that a queue remembers in any case.
 const SERVED_SENDERS_MIN: usize = 4_096;

@@ -4,6 +4,7 @@
 //! returns it unhandled. Two rules prevent that:
 //!
 //! - A call that has to wait keeps its [`Place`] in a queue, and later calls wait behind it.
+//!   One that only [yields](super::yielded_calls) holds up just the calls of its own task.
 //! - Nothing is sent to another holder while a request may still return from the previous one. A request that returns
 //!   takes its former place.
 //!
@@ -19,15 +20,18 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::task::coop::poll_proceed;
+use tokio::task::try_id;
 use tokio::time::sleep;
 
-use crate::flow::call_queue::{CallQueue, Ticket};
+use crate::flow::call_queue::{CallQueue, Sender, Ticket};
+use crate::flow::yielded_calls::{YieldedCalls, may_include};
 use crate::protocol::wire::ActorId;
 
 /// The interval at which a queue with blocked calls is probed.
@@ -44,6 +48,8 @@ pub(crate) struct SendOrder {
     open_holder: AtomicU64,
     /// A copy of [`CallQueue::is_rerouting`].
     is_rerouting: AtomicBool,
+    /// A copy of [`YieldedCalls::mask`].
+    yielded_mask: AtomicU64,
     /// False for an address without a name, whose requests go to no other holder.
     follows_name: bool,
     runtime: Handle,
@@ -65,6 +71,8 @@ struct OrderState {
     answer_probes: Option<u32>,
     /// `None` while no call waits.
     queue: Option<Box<CallQueue>>,
+    /// `None` while no call has yielded.
+    yielded: Option<Box<YieldedCalls>>,
     is_probing: bool,
 }
 
@@ -86,6 +94,7 @@ impl SendOrder {
         Arc::new(SendOrder {
             open_holder: AtomicU64::new(NO_HOLDER),
             is_rerouting: AtomicBool::new(false),
+            yielded_mask: AtomicU64::new(0),
             follows_name,
             runtime: runtime.clone(),
             state: Mutex::default(),
@@ -110,7 +119,15 @@ impl SendOrder {
         let is_open = state.queue.is_none() && !state.has_returned;
         self.open_holder.store(if is_open { state.holder } else { NO_HOLDER }, Ordering::Release);
         self.is_rerouting.store(state.queue.as_ref().is_some_and(|queue| queue.is_rerouting), Ordering::Release);
+        self.yielded_mask.store(state.yielded.as_ref().map_or(0, |yielded| yielded.mask()), Ordering::Release);
         output
+    }
+
+    /// Returns whether a call of the current task can be sent to this actor without a look at the state.
+    #[inline]
+    fn is_open_to(&self, actor: ActorId) -> bool {
+        let mask = self.yielded_mask.load(Ordering::Acquire);
+        (mask == 0 || !may_include(mask, try_id())) && self.open_holder.load(Ordering::Acquire) == actor
     }
 
     fn start_probing(self: &Arc<SendOrder>) {
@@ -133,6 +150,19 @@ impl OrderState {
     fn take_ticket(&mut self) -> Ticket {
         self.next_ticket += 1;
         self.next_ticket
+    }
+
+    fn take_yielded(&mut self, sender: Sender) -> Option<(Ticket, Waker)> {
+        let call = self.yielded.as_mut()?.remove(sender);
+        self.yielded.take_if(|yielded| yielded.mask() == 0);
+        call
+    }
+
+    /// Moves the yielded call of the current task to the queue, since the task has begun another call.
+    fn queue_own_yielded_call(&mut self) {
+        if let Some((ticket, waker)) = self.take_yielded(try_id()) {
+            self.queue.get_or_insert_default().register(ticket, &waker);
+        }
     }
 
     fn is_next(&mut self, ticket: Option<Ticket>) -> bool {
@@ -199,26 +229,73 @@ pub(crate) struct Place<'a> {
 #[derive(Clone, Copy)]
 enum Stage {
     New,
+    /// The call may have been moved to the queue meanwhile.
+    Yielded(Sender, Ticket),
     Queued(Ticket),
-    Unanswered { ticket: Ticket, generation: u64 },
+    Unanswered {
+        ticket: Ticket,
+        generation: u64,
+    },
 }
 
 impl Stage {
     fn ticket(self) -> Option<Ticket> {
         match self {
             Stage::New => None,
-            Stage::Queued(ticket) | Stage::Unanswered { ticket, .. } => Some(ticket),
+            Stage::Yielded(_, ticket) | Stage::Queued(ticket) | Stage::Unanswered { ticket, .. } => Some(ticket),
         }
     }
 }
 
 impl Place<'_> {
+    /// Takes a unit of tokio's cooperative budget for a new call, and yields if none is left.
+    #[inline]
+    pub(crate) fn poll_budget(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        self.end_yield();
+        let Poll::Ready(budget) = poll_proceed(task) else {
+            self.begin_yield(task.waker());
+            return Poll::Pending;
+        };
+        budget.made_progress();
+        Poll::Ready(())
+    }
+
+    #[cold]
+    fn begin_yield(&mut self, waker: &Waker) {
+        let (order, sender) = (self.order, try_id());
+        order.update(|state| {
+            let has_other_call = state.yielded.as_ref().is_some_and(|yielded| yielded.ticket_of(sender).is_some())
+                || state.queue.as_ref().is_some_and(|queue| queue.has_calls_of_current_task());
+            if has_other_call || !matches!(self.stage, Stage::New) {
+                self.enqueue(state, waker);
+            } else {
+                let ticket = state.take_ticket();
+                state.yielded.get_or_insert_default().insert(sender, ticket, waker.clone());
+                self.stage = Stage::Yielded(sender, ticket);
+            }
+        });
+    }
+
+    #[inline]
+    fn end_yield(&mut self) {
+        let Stage::Yielded(sender, ticket) = self.stage else { return };
+        self.stage = self.order.update(|state| {
+            if state.yielded.as_ref().and_then(|yielded| yielded.ticket_of(sender)) != Some(ticket) {
+                return Stage::Queued(ticket);
+            }
+            state.take_yielded(sender);
+            Stage::New
+        });
+    }
+
     /// Takes the turn to send to this actor.
+    #[inline]
     pub(crate) fn take_turn(&mut self, actor: ActorId) -> Result<(), Obstacle> {
-        if self.may_overtake || self.order.open_holder.load(Ordering::Acquire) == actor {
+        if self.may_overtake || self.order.is_open_to(actor) {
             return Ok(());
         }
         self.order.update(|state| {
+            state.queue_own_yielded_call();
             if !state.is_next(self.stage.ticket()) {
                 return Err(Obstacle::EarlierCalls);
             }
@@ -316,7 +393,7 @@ impl Place<'_> {
                 state.dequeue(ticket);
                 count(state, ticket)
             }),
-            sent @ Stage::Unanswered { .. } => sent,
+            stage @ (Stage::Yielded(..) | Stage::Unanswered { .. }) => stage,
         };
     }
 
@@ -327,6 +404,7 @@ impl Place<'_> {
     }
 
     fn enqueue<'s>(&mut self, state: &'s mut OrderState, waker: &Waker) -> &'s mut CallQueue {
+        state.queue_own_yielded_call();
         if let Stage::Unanswered { generation, .. } = self.stage {
             state.has_returned |= generation == state.generation;
             state.settle(generation);
@@ -341,8 +419,9 @@ impl Place<'_> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
+        self.end_yield();
         match self.stage {
-            Stage::New => {}
+            Stage::New | Stage::Yielded(..) => {}
             Stage::Queued(ticket) => self.order.update(|state| state.dequeue(ticket)),
             Stage::Unanswered { generation, .. } => self.order.state.lock().settle(generation),
         }
@@ -400,6 +479,22 @@ mod tests {
         assert!(order.is_rerouting_own_calls() && second.take_turn(NEW).is_ok());
         second.note_sent();
         assert!(!order.is_rerouting_own_calls() && order.begin_call().take_turn(NEW).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_call_that_yields_holds_up_only_the_later_calls_of_its_own_task() {
+        let order = SendOrder::new(&Handle::current(), true);
+        let mut task = Context::from_waker(Waker::noop());
+        let mut yielded = order.begin_call();
+        while yielded.poll_budget(&mut task).is_ready() {}
+
+        let shared = order.clone();
+        assert!(tokio::spawn(async move { shared.begin_call().take_turn(OLD).is_ok() }).await.unwrap());
+        assert!(order.begin_call().take_turn(OLD) == Err(Obstacle::EarlierCalls));
+
+        assert!(yielded.poll_budget(&mut task).is_ready() && yielded.take_turn(OLD).is_ok());
+        drop(yielded);
+        assert!(order.is_open_to(OLD));
     }
 
     #[tokio::test]

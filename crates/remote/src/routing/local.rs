@@ -5,16 +5,15 @@
 //! message to [`sending`](super::sending).
 
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::time::timeout_at;
 
 use crate::deadlock::graph::WaitKind;
 use crate::error::RemoteError;
 use crate::flow::deadline::deadline_after;
+use crate::flow::send_order::Place;
 use crate::hosting::hosted::HostedActor;
 use crate::mailbox::delivery::{Delivered, ReplyChannel};
 use crate::mailbox::inline::{CallOutcome, Caller, InlineCall, PendingAnswer};
@@ -31,7 +30,9 @@ impl Address {
         find: FindEnqueue,
         inline: Option<InlineCall<M>>,
     ) -> CallOutcome<M::Result> {
-        let Some(hosted) = self.local_holder().filter(|hosted| self.is_open_to(hosted)) else {
+        let Ok(order) = self.send_order() else { return CallOutcome::Declined };
+        let Some(hosted) = self.local_holder().filter(|hosted| self.may_send_to(hosted, &mut order.begin_call()))
+        else {
             return CallOutcome::Declined;
         };
         if let Some(inline) = inline {
@@ -55,12 +56,10 @@ impl Address {
         message: &mut Option<M>,
         find: FindEnqueue,
         inline: Option<InlineCall<M>>,
+        place: &mut Place<'_>,
     ) {
-        let Some(hosted) = self.local_holder().filter(|hosted| self.is_open_to(hosted)) else { return };
-        // A task that has used up its budget queues its tells, so that the window makes a loop of them wait. To yield here
-        // instead, the call would have to keep a place in the order, which takes all other senders off this path.
+        let Some(hosted) = self.local_holder().filter(|hosted| self.may_send_to(hosted, place)) else { return };
         if let Some(inline) = inline
-            && spend_task_budget()
             && matches!(call_inline(&hosted, inline, message, Purpose::Tell), CallOutcome::Failed)
         {
             self.note_lost_tell();
@@ -75,8 +74,8 @@ impl Address {
 
     /// Returns whether there is no lost tell to report, and no earlier call that a message to this actor could overtake.
     #[inline]
-    fn is_open_to(&self, hosted: &HostedActor) -> bool {
-        !self.has_lost_tells() && self.send_order().is_ok_and(|order| order.begin_call().take_turn(hosted.id).is_ok())
+    fn may_send_to(&self, hosted: &HostedActor, place: &mut Place<'_>) -> bool {
+        !self.has_lost_tells() && place.take_turn(hosted.id).is_ok()
     }
 
     pub(super) async fn wait_for_answer<R>(
@@ -103,16 +102,4 @@ fn call_inline<M: RemoteMessage>(
     let share_flow = || hosted.local.clone() as _;
     let caller = Caller { flow: &*hosted.local, share_flow: &share_flow, is_tell: purpose == Purpose::Tell };
     inline.run(&*hosted.addr, message, caller)
-}
-
-/// Takes one unit of tokio's cooperative budget. Returns false if none is left.
-#[inline]
-fn spend_task_budget() -> bool {
-    if has_budget_remaining()
-        && let Poll::Ready(budget) = poll_proceed(&mut Context::from_waker(Waker::noop()))
-    {
-        budget.made_progress();
-        return true;
-    }
-    false
 }

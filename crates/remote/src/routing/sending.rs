@@ -2,6 +2,7 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,13 +44,14 @@ impl Address {
         find: FindEnqueue,
         inline: Option<InlineCall<M>>,
     ) -> Result<(), RemoteError> {
-        let mut message = Some(message);
-        self.try_tell_locally(&mut message, find, inline);
+        let (mut message, mut place) = (Some(message), self.send_order()?.begin_call());
+        // A loop of tells must yield now and then. That happens first, so that a cancelled tell has not been handled.
+        poll_fn(|task| place.poll_budget(task)).await;
+        self.try_tell_locally(&mut message, find, inline, &mut place);
         if message.is_none() {
             return Ok(());
         }
         let (mut expires_at, mut is_moving) = (None, false);
-        let mut place = self.send_order()?.begin_call();
         loop {
             let Err(error) = self.tell_once(&mut message, find, &mut place).await else { return Ok(()) };
             is_moving |= self.is_moving();
@@ -106,7 +108,9 @@ impl Address {
 
     pub(crate) fn do_send<M: RemoteMessage>(self: &Arc<Self>, message: M, find: FindEnqueue) -> Result<(), Refused<M>> {
         let mut message = Some(message);
-        self.try_tell_locally(&mut message, find, None);
+        if let Ok(order) = self.send_order() {
+            self.try_tell_locally(&mut message, find, None, &mut order.begin_call());
+        }
         let Some(message) = message else { return Ok(()) };
         let full_error = || RemoteError::Full { actor: self.label(), window: WINDOW };
         let queued = match self.try_route() {

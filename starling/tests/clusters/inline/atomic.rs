@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use starling::RemoteError;
+use starling::{NodeRole, RemoteError};
 
-use super::tally::{Atomic, Later, Step, ring};
+use super::tally::{Atomic, Later, Shared, Step, Tally, ring};
 use super::till::until;
-use crate::common::with_timeout;
+use crate::common::{node, with_timeout};
 
 const SHORT: Duration = Duration::from_millis(20);
 
@@ -65,4 +65,19 @@ async fn a_node_shuts_down_after_an_atomic_handler_and_the_messages_behind_it() 
     };
     with_timeout(futures::future::join(node.shutdown(), open_gate)).await;
     assert_eq!(shared.count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn atomic_handlers_that_flood_each_other_do_not_deadlock() {
+    let (leader, shared) = (node(NodeRole::Scheduler, "leader", &[]).await, Shared::new());
+    let service = node(NodeRole::Service, "service", &leader.listen_addrs()).await;
+    let left = with_timeout(leader.register_inline("left", |_| Tally::new(shared.clone()))).await.unwrap();
+    let right = with_timeout(service.register_inline("right", |_| Tally::new(shared.clone()))).await.unwrap();
+    left.send(Step::Link(leader.lookup("right").await.unwrap())).await.unwrap();
+    right.send(Step::Link(service.lookup("left").await.unwrap())).await.unwrap();
+
+    left.tell(Atomic(Later::Flood)).await.unwrap();
+    right.tell(Atomic(Later::Flood)).await.unwrap();
+    shared.gate.add_permits(2);
+    until(|| shared.count() == 2).await;
 }

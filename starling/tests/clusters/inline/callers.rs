@@ -46,9 +46,10 @@ async fn a_cancelled_tell_is_not_handled() {
     let (_node, [tally], _) = ring().await;
     warm_up(&tally).await;
     let count_before = tally.send(Step::Read).await.unwrap();
-    // Without a yield, the task's budget runs out, and then the window. The remaining tells are pending.
-    let completed = (0..5_000).filter_map(|_| tally.tell(Step::Count).now_or_never()).count() as u64;
-    assert!((1..5_000).contains(&completed), "{completed}");
+    tokio::task::yield_now().await;
+    // Without a further yield, the task's budget runs out, and the remaining tells are pending.
+    let completed = (0..1_000).filter_map(|_| tally.tell(Step::Count).now_or_never()).count() as u64;
+    assert!((1..1_000).contains(&completed), "{completed}");
     assert_eq!(with_timeout(tally.send(Step::Read)).await, Ok(count_before + completed));
 }
 

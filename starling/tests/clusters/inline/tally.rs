@@ -96,6 +96,8 @@ pub(super) enum Step {
         number: u64,
     },
     Link(RemoteAddr<Tally>),
+    /// Does nothing with the text.
+    Carry(String),
     /// Counts, and goes on to the next actor this many times.
     Pass(u64),
     Stop,
@@ -108,7 +110,7 @@ impl Handler<Step> for Tally {
     fn handle(&mut self, step: Step, context: &mut InlineContext<Tally>) -> u64 {
         *self.shared.last_task.lock().unwrap() = tokio::task::try_id();
         match step {
-            Step::Read => {}
+            Step::Read | Step::Carry(_) => {}
             Step::Count => return self.shared.increment(),
             Step::CountSlowly => {
                 std::thread::sleep(Duration::from_millis(1));
@@ -151,6 +153,8 @@ pub(super) enum Later {
     Relay(u64),
     /// Tells and flushes through this many further actors.
     Flush(u64),
+    /// Passes the gate, and tells the next actor more bytes than may be in flight.
+    Flood,
     Panic,
 }
 
@@ -174,7 +178,13 @@ impl Later {
                 next.tell(Later::Flush(hops - 1)).await.unwrap();
                 next.flush().await.unwrap();
             }
-            (Later::Relay(_) | Later::Flush(_), _) => {}
+            (Later::Flood, Some(next)) => {
+                shared.gate.acquire().await.unwrap().forget();
+                for _ in 0..5 {
+                    next.tell(Step::Carry("x".repeat(14 << 20))).await.unwrap();
+                }
+            }
+            (Later::Relay(_) | Later::Flush(_) | Later::Flood, _) => {}
             (Later::Panic, _) => panic!("on purpose"),
         }
         shared.increment()

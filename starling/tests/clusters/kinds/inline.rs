@@ -18,6 +18,7 @@ impl<A: Actor, T> Responds<T> for A {
 }
 
 pub(crate) const FUTURES_OUTLIVE_ACTOR: bool = false;
+pub(crate) const IS_CHANGE_EXCLUSIVE: bool = false;
 
 pub(crate) fn reply<T: Send + 'static>(answer: T) -> InlineFuture<T> {
     InlineFuture::ready(answer)
@@ -35,8 +36,16 @@ pub(crate) fn after<A: InlineActor, T: Send + 'static>(
     context.after(future, finish)
 }
 
-/// An inline actor cannot keep other messages out, so the tests that depend on that are [`ordinary_only`].
+/// An atomic handler of an inline actor cannot change the actor after its wait, so the tests that depend on that are
+/// [`ordinary_only`].
 pub(crate) use after as after_exclusively;
+
+pub(crate) fn exclusively<A: InlineActor>(
+    context: &Context<A>,
+    future: impl Future<Output = ()> + Send + 'static,
+) -> InlineFuture<()> {
+    context.atomic(future)
+}
 
 pub(crate) fn block_on(future: impl Future<Output = ()>) {
     tokio::task::block_in_place(|| futures::executor::block_on(future));

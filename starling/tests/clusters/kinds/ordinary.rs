@@ -9,6 +9,8 @@ pub(crate) type FutureResponse<T> = ResponseFuture<T>;
 
 /// True if the future of a registered actor's handler goes on after the actor has ended.
 pub(crate) const FUTURES_OUTLIVE_ACTOR: bool = true;
+/// True if [`after_exclusively`] keeps other messages out.
+pub(crate) const IS_CHANGE_EXCLUSIVE: bool = true;
 
 pub(crate) fn reply<A: Actor, T>(answer: T) -> Response<A, T> {
     Response::reply(answer)
@@ -33,6 +35,14 @@ pub(crate) fn after_exclusively<A: Actor<Context = Context<A>>, T>(
     finish: impl FnOnce((), &mut A, &mut Context<A>) -> T + 'static,
 ) -> Exclusive<A, T> {
     Exclusive::new(Box::pin(wrap_future(future).map(finish)))
+}
+
+/// The actor takes no other message until the future has ended.
+pub(crate) fn exclusively<A: Actor<Context = Context<A>>>(
+    _: &Context<A>,
+    future: impl Future<Output = ()> + 'static,
+) -> Exclusive<A, ()> {
+    Exclusive::new(Box::pin(wrap_future(future)))
 }
 
 /// Blocks a handler until the future has ended.

@@ -13,7 +13,7 @@ use super::context::InlineActor;
 use super::delivery::run_handler;
 use super::mailbox::{InlineSender, Mailbox};
 use super::response::Response;
-use super::turn::take_turn;
+use super::turn::{spend_microseconds, take_turn};
 use crate::mailbox::delivery::{ReplyChannel, is_synchronous};
 use crate::mailbox::dispatch::AnyAddr;
 use crate::mailbox::receipt::{FlowControl, Receipt};
@@ -97,6 +97,7 @@ fn call_if_idle<A: InlineActor + Handler<M>, M: RemoteMessage>(
         mailbox.put_back(instance);
         return CallOutcome::Declined;
     };
+    spend_microseconds(instance.context.handler_time.microseconds());
     let _runtime = mailbox.enter_runtime();
     let mut trace = None;
     let handled = instance.run(|actor, context| {

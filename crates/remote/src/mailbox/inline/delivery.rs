@@ -11,7 +11,6 @@ use super::context::{InlineActor, InlineContext};
 use super::mailbox::{InlineSender, Mailbox};
 use super::response::{Response, open_response};
 use super::task::InlineReceiver;
-use super::turn::spend_microseconds;
 use crate::mailbox::delivery::{Delivered, Delivery, QueuedMessage, is_synchronous};
 use crate::mailbox::kinds::{DeliveryContext, HostedContext};
 use crate::mailbox::metrics::Sample;
@@ -96,6 +95,5 @@ pub(super) fn run_handler<A: InlineActor + Handler<M>, M: RemoteMessage>(
         let time = if matches!(response, Response::Ready(_)) { sample.stop() } else { sample.elapsed() };
         context.handler_time.add(time);
     }
-    spend_microseconds(context.handler_time.microseconds());
     (response, sample)
 }

@@ -118,11 +118,11 @@ impl<A: InlineActor> Mailbox<A> {
             return drop(envelope);
         }
         state.queue.push_back(envelope);
-        if state.slot.is_none() || state.blocks > 0 {
-            return;
-        }
+        let Some(instance) = state.slot.as_ref().filter(|_| state.blocks == 0) else { return };
         let is_deferred = is_synchronous && state.is_fast && state.queue.len() == 1 && turn::defer(|| self.clone());
-        if !is_deferred {
+        if is_deferred {
+            turn::spend_microseconds(instance.context.handler_time.microseconds());
+        } else {
             wake_task(state);
         }
     }

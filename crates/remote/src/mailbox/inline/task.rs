@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, yield_now};
 use super::context::{InlineActor, InlineContext};
 use super::instance::{HandlerTime, Instance};
 use super::mailbox::Mailbox;
-use super::turn::{exhaust_budget, spend_budget, take_turn};
+use super::turn::{exhaust_budget, spend_budget, spend_microseconds, take_turn};
 use crate::mailbox::pausing::ActorLease;
 use crate::mailbox::status::HostedStatus;
 use crate::protocol::end_reason::EndReason;
@@ -117,6 +117,7 @@ impl<A: InlineActor> InlineReceiver<A> {
             if !instance.context.handler_time.is_fast() {
                 exhaust_budget();
             }
+            spend_microseconds(instance.context.handler_time.microseconds());
             instance.run(envelope);
             let may_continue = !instance.has_ended() && status.may_take_message() && spend_budget();
             next = if may_continue { self.mailbox.pop() } else { None };

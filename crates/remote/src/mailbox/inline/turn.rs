@@ -87,7 +87,7 @@ pub(super) fn spend_budget() -> bool {
     BUDGET.replace(BUDGET.get().saturating_sub(1)) > 0
 }
 
-/// Charges the turn for the time of a handler that has run.
+/// Charges the turn for the usual time of a handler that it takes on.
 #[inline]
 pub(super) fn spend_microseconds(microseconds: u32) {
     BUDGET.set(BUDGET.get().saturating_sub(microseconds));
