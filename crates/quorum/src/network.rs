@@ -96,6 +96,16 @@ impl QuorumRpc {
         }
     }
 
+    /// Sends a request of openraft's replication, once this node has synced the entries that it calls committed. The
+    /// majority that has committed them may include this node.
+    async fn send_append(&self, to: NodeId, request: AppendRequest) -> Result<QuorumAnswer, CallError> {
+        if let Some(committed) = request.leader_commit {
+            let synced = self.store.wait_until_synced(committed.index).await;
+            synced.map_err(|error| CallError::Failed(error.to_string()))?;
+        }
+        self.send_request(to, QuorumRequest::Append(request)).await
+    }
+
     /// As [`send_request`](Self::send_request), but a refusal is an answer, and no problem.
     pub(crate) async fn exchange(&self, to: NodeId, message: QuorumRequest) -> Result<QuorumAnswer, CallError> {
         let hard_state = self.store.hard_state();
@@ -215,7 +225,7 @@ impl RaftNetwork<Types> for RaftPeer {
             self.rpc.lease.resign(term);
         }
         async move {
-            let answer = match self.rpc.send_request(self.node, QuorumRequest::Append(request)).await {
+            let answer = match self.rpc.send_append(self.node, request).await {
                 Ok(QuorumAnswer::Append(answer)) => answer,
                 Ok(_) => return Err(mismatched_response()),
                 Err(CallError::TooLarge) if count > 1 => {

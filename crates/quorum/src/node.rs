@@ -306,6 +306,8 @@ impl Quorum {
             if let Err(error) = shared.raft.shutdown().await {
                 tracing::warn!(%error, "openraft did not stop cleanly");
             }
+            // After a failure, the entries were never applied.
+            drop(shared.store.finish_background_append().await);
             if let Some(table) = &shared.rpc.table {
                 table.close().await;
             }
@@ -445,8 +447,9 @@ async fn drive(current: Current) {
 /// cluster has only the data of its backup.
 async fn abandon_cluster(shared: &QuorumShared) -> Result<Arc<QuorumShared>, QuorumError> {
     shared.raft.shutdown().await.map_err(|error| QuorumError::Stopped(error.to_string()))?;
-    let mut disk = shared.store.close();
     let io_error = |source| QuorumError::Io { place: shared.store.path().to_owned(), source };
+    shared.store.finish_background_append().await.map_err(io_error)?;
+    let mut disk = shared.store.close();
     let is_unused = shared.store.is_unused();
     if is_unused && let Some(table) = &shared.rpc.table {
         table.run(Table::clear).await.map_err(io_error)?;

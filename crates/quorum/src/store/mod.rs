@@ -15,6 +15,7 @@
 //! When the disk is full, a write is retried from its beginning until it succeeds. After any other error the content of
 //! the files is unknown, so the node stops participating in the quorum.
 
+mod appends;
 mod cluster_id;
 pub(crate) mod files;
 mod latency;
@@ -35,6 +36,7 @@ use starling_core::wire::PROTOCOL_VERSION;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::appends::BackgroundAppend;
 pub(crate) use self::cluster_id::ClusterId;
 use self::files::{encode, encode_acknowledged, read, read_hard_state, read_log, read_snapshot};
 pub(crate) use self::latency::DiskLatency;
@@ -116,6 +118,7 @@ pub(crate) struct QuorumStore {
     pub(crate) latency: LatencyMeter,
     status: Mutex<StoreStatus>,
     log: Mutex<CachedLog>,
+    background_append: watch::Sender<BackgroundAppend>,
     /// The last entry that the snapshot on disk covers. Watchers are also woken when the store fails or shuts down.
     snapshot_end: watch::Sender<Option<u64>>,
 }
@@ -172,9 +175,17 @@ impl QuorumStore {
             halted: halted.map(|reason| String::from_utf8_lossy(&reason).into_owned()),
             has_data: snapshot.is_some() || log.entries.values().any(|(entry, _)| has_data(entry)),
         });
-        let snapshot_end = watch::Sender::new(snapshot_end.map(|id| id.index));
-        let (disk, log) = (Mutex::new(disk), Mutex::new(log));
-        let store = QuorumStore { node, path, is_fast, disk, latency: LatencyMeter::new(), status, log, snapshot_end };
+        let store = QuorumStore {
+            node,
+            path,
+            is_fast,
+            disk: Mutex::new(disk),
+            latency: LatencyMeter::new(),
+            status,
+            log: Mutex::new(log),
+            background_append: watch::Sender::default(),
+            snapshot_end: watch::Sender::new(snapshot_end.map(|id| id.index)),
+        };
         Ok((store, snapshot))
     }
 
@@ -341,6 +352,7 @@ impl QuorumStore {
 
     /// Persists the node's vote.
     pub(crate) async fn save_vote(self: &Arc<QuorumStore>, vote: Vote) -> io::Result<()> {
+        self.finish_background_append().await?;
         self.run(WritePriority::Blocking, move |store, disk| {
             store.update_hard_state(disk, |hard_state| hard_state.vote = Some(vote))
         })
@@ -363,66 +375,21 @@ impl QuorumStore {
         .await
     }
 
-    /// Appends entries to the log. The first must follow the log's last one.
-    pub(crate) async fn append(self: &Arc<QuorumStore>, entries: Vec<RaftEntry>) -> io::Result<()> {
-        let (Some(first), Some(end)) = (entries.first(), entries.last().map(|entry| entry.log_id.index)) else {
-            return Ok(());
-        };
-        let last = self.last().map(|id| id.index);
-        if last.map_or(0, |last| last + 1) != first.log_id.index {
-            return Err(io::Error::other(format!(
-                "entry {} does not follow the last one, {last:?}",
-                first.log_id.index
-            )));
-        }
-        let mut records = Vec::new();
-        let mut offsets = Vec::with_capacity(entries.len());
-        for entry in &entries {
-            if let EntryPayload::Normal(change) = &entry.payload {
-                self.require_format(change.protocol(), matches!(change, LedgerEntry::Table(_))).await?;
-            }
-            self.status().has_data |= has_data(entry);
-            offsets.push(records.len() as u64);
-            records.extend(encode(entry)?);
-        }
-        let added = records.len() as u64;
-        let (len, mut has_stale_tail) = {
-            let log = self.log();
-            (log.len, log.has_stale_tail)
-        };
-        self.run(WritePriority::Blocking, move |store, disk| {
-            if has_stale_tail {
-                store.limit_acknowledged(disk, last)?;
-                disk.truncate(LOG, len)?;
-            }
-            // From here on the file may end with a part of the records.
-            has_stale_tail = true;
-            disk.append(LOG, &records)?;
-            // Even a failed write may have raised it.
-            store.status().hard_state.acknowledged = Some(end);
-            disk.overwrite(ACKNOWLEDGED, &encode_acknowledged(Some(end))?)
-        })
-        .await?;
-        let mut log = self.log();
-        log.entries.extend(
-            entries.into_iter().zip(offsets).map(|(entry, offset)| (entry.log_id.index, (entry, len + offset))),
-        );
-        (log.len, log.has_stale_tail) = (len + added, false);
-        Ok(())
-    }
-
     /// Removes the entries from index `from` on. A later write removes them from the file. Until then they stay there,
     /// since they may have been acknowledged and a snapshot that replaces them may not be on disk yet.
-    pub(crate) fn truncate(&self, from: u64) {
+    pub(crate) async fn truncate(&self, from: u64) -> io::Result<()> {
+        self.finish_background_append().await?;
         let mut log = self.log();
         let removed = log.entries.split_off(&from);
         if let Some((_, (_, offset))) = removed.first_key_value() {
             (log.len, log.has_stale_tail) = (*offset, true);
         }
+        Ok(())
     }
 
     /// Removes the entries up to this one, after the snapshot that covers them is on disk.
     pub(crate) async fn purge(self: &Arc<QuorumStore>, up_to: LogId) -> io::Result<()> {
+        self.finish_background_append().await?;
         let mut snapshot_end = self.snapshot_end.subscribe();
         let has_snapshot = |snapshot_end: &Option<u64>| self.failure().is_some() || *snapshot_end >= Some(up_to.index);
         drop(snapshot_end.wait_for(has_snapshot).await.map_err(io::Error::other)?);

@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "all of it is tests")]
 
+pub mod power;
 pub mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
