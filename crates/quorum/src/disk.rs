@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Seek, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -50,7 +50,9 @@ pub trait Disk: Send + 'static {
 #[derive(Debug)]
 pub struct DirectoryDisk {
     path: PathBuf,
+    /// The files that were last appended to and overwritten, which stay open for the next commit.
     append_file: Option<(String, File)>,
+    overwrite_file: Option<(String, File)>,
     /// The open file carries the lock.
     lock: File,
 }
@@ -67,7 +69,7 @@ impl DirectoryDisk {
         }
         let lock = create_private().truncate(false).write(true).open(path.join("lock"))?;
         match lock.try_lock() {
-            Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, lock }),
+            Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, overwrite_file: None, lock }),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -75,6 +77,12 @@ impl DirectoryDisk {
 
     fn sync_directory(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
+    }
+
+    /// Closes a file whose name is about to be replaced or removed.
+    fn close_file(&mut self, name: &str) {
+        self.append_file.take_if(|(open, _)| open == name);
+        self.overwrite_file.take_if(|(open, _)| open == name);
     }
 
     fn append_file(&mut self, name: &str) -> io::Result<&mut File> {
@@ -118,7 +126,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.append_file.take_if(|(open, _)| open == name);
+        self.close_file(name);
         // The runtime's `whole_file` does the same, but this crate does not depend on the runtime, and `core`, on which
         // both depend, touches no files.
         let temp_path = self.path.join(format!("{name}.new"));
@@ -136,7 +144,12 @@ impl Disk for DirectoryDisk {
     }
 
     fn overwrite(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
-        create_private().truncate(false).write(true).open(self.path.join(name))?.write_all(content)
+        let open = match self.overwrite_file.take().filter(|(open, _)| open == name) {
+            Some(open) => open,
+            None => (name.to_owned(), create_private().truncate(false).write(true).open(self.path.join(name))?),
+        };
+        let (_, file) = self.overwrite_file.insert(open);
+        file.write_all_at(content, 0)
     }
 
     fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()> {
@@ -152,6 +165,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.close_file(name);
         std::fs::remove_file(self.path.join(name))?;
         self.sync_directory()
     }
