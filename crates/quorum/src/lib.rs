@@ -23,6 +23,7 @@
 //! - `table`: the key-value table in which entities store their state.
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
 //!   learners. `handover`: the vote of a node that leaves. `retirement`: the votes of nodes that an operator removes.
+//! - `commit_notice`: the requests that only announce a commit.
 //! - `succession`: the transfer of leadership. `rollback`: members that have lost acknowledged entries.
 //! - `raft`: the handle on openraft. `demotion`: the level of openraft's log events.
 //! - `health`: slow and hung disks, and the resignation of a leader that has one.
@@ -31,6 +32,7 @@
 
 mod answer;
 pub mod backup;
+mod commit_notice;
 mod compaction;
 mod config;
 mod conflict;

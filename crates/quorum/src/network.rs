@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use tokio::time::{Instant, timeout};
 
+use crate::commit_notice::CommitNotices;
 use crate::conflict::ServiceRecord;
 use crate::error::TransportError;
 use crate::health::Health;
@@ -98,7 +99,7 @@ impl QuorumRpc {
 
     /// Sends a request of openraft's replication, once this node has synced the entries that it calls committed. The
     /// majority that has committed them may include this node.
-    async fn send_append(&self, to: NodeId, request: AppendRequest) -> Result<QuorumAnswer, CallError> {
+    pub(crate) async fn send_append(&self, to: NodeId, request: AppendRequest) -> Result<QuorumAnswer, CallError> {
         if let Some(committed) = request.leader_commit {
             let synced = self.store.wait_until_synced(committed.index).await;
             synced.map_err(|error| CallError::Failed(error.to_string()))?;
@@ -180,13 +181,14 @@ pub(crate) struct RaftPeerFactory(pub(crate) Arc<QuorumRpc>);
 pub(crate) struct RaftPeer {
     rpc: Arc<QuorumRpc>,
     node: NodeId,
+    notices: CommitNotices,
 }
 
 impl RaftNetworkFactory<Types> for RaftPeerFactory {
     type Network = RaftPeer;
 
     async fn new_client(&mut self, node: NodeId, _: &EmptyNode) -> RaftPeer {
-        RaftPeer { rpc: Arc::clone(&self.0), node }
+        RaftPeer { rpc: Arc::clone(&self.0), node, notices: CommitNotices::default() }
     }
 }
 
@@ -224,7 +226,12 @@ impl RaftNetwork<Types> for RaftPeer {
         if appoints_only_voter(&request) {
             self.rpc.lease.resign(term);
         }
+        let is_postponed = self.notices.postpone(&self.rpc, self.node, &request, acknowledged);
         async move {
+            if is_postponed {
+                // This repeats what the member has acknowledged, and does not renew the lease.
+                return Ok(AppendResponse::Success);
+            }
             let answer = match self.rpc.send_append(self.node, request).await {
                 Ok(QuorumAnswer::Append(answer)) => answer,
                 Ok(_) => return Err(mismatched_response()),

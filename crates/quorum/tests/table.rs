@@ -134,3 +134,35 @@ async fn a_scan_of_keys_continues_after_rows_without_an_intact_copy() {
         assert_eq!(found, written.map(Bytes::from));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_costs_one_request_for_each_member_and_the_last_commit_still_reaches_them() {
+    let net = Net::default();
+    for number in 1..=3 {
+        let config = QuorumConfig { table: Some(Arc::new(MemoryStorage::default())), ..config(number) };
+        net.start_with(config, Box::new(MemoryDisk::new())).await.unwrap();
+    }
+    let leader = net.node(1);
+    leader.bootstrap().await.unwrap();
+    net.announce_candidates();
+    net.wait_for_view(1, |view| view.settled_voters.len() == 3).await;
+    let term = leader.has_leader_lease().unwrap();
+    leader.create_table(term).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+
+    net.take_received_requests(2);
+    for key in 0..100 {
+        leader.write_table(term, vec![(key.to_string().into(), Some("1".into()))]).await.unwrap();
+        sleep(Duration::from_millis(3)).await;
+    }
+    let requests = net.take_received_requests(2);
+    assert!((100..110).contains(&requests), "{requests}");
+    let applied = |number| *net.node(number).applied().borrow();
+    sleep(Duration::from_millis(20)).await;
+    assert_eq!([applied(2), applied(3)], [applied(1); 2]);
+
+    // The commit of an entry of the ledger is announced at once.
+    leader.propose(jobs_entry(7)).await.unwrap();
+    sleep(Duration::from_millis(5)).await;
+    assert_eq!([applied(2), applied(3)], [applied(1); 2]);
+}

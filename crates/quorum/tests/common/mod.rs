@@ -54,6 +54,8 @@ struct NetworkState {
     previous_release: BTreeSet<NodeId>,
     /// The size of the requests that each node has got.
     received_bytes: BTreeMap<NodeId, usize>,
+    /// The number of those requests.
+    received_requests: BTreeMap<NodeId, usize>,
 }
 
 #[derive(Clone, Default)]
@@ -72,6 +74,7 @@ impl Transport for SimTransport {
             let node = net.0.lock().unwrap().nodes.get(&to).cloned();
             let node = node.ok_or_else(|| TransportError("the node is not running".to_owned()))?;
             *net.0.lock().unwrap().received_bytes.entry(to).or_default() += request.len();
+            *net.0.lock().unwrap().received_requests.entry(to).or_default() += 1;
             let is_refused = net.0.lock().unwrap().outdated.contains(&to) && request[0] != VERSION_OF_V10;
             let is_previous_release = net.0.lock().unwrap().previous_release.contains(&to);
             let is_refused = is_refused || (is_previous_release && request[VARIANT_OFFSET] >= REQUESTS_OF_V15);
@@ -165,6 +168,11 @@ impl Net {
     /// The size of the requests that a node has got since the last call.
     pub fn take_received_bytes(&self, number: u8) -> usize {
         self.0.lock().unwrap().received_bytes.remove(&id(number)).unwrap_or(0)
+    }
+
+    /// The number of requests that a node has got since the last call.
+    pub fn take_received_requests(&self, number: u8) -> usize {
+        self.0.lock().unwrap().received_requests.remove(&id(number)).unwrap_or(0)
     }
 
     pub fn heal(&self) {
