@@ -1,6 +1,6 @@
 //! A node's session with the coordinator. It brings the routes and the lease, and carries the node's commits.
 //!
-//! When a session ends, the outcome of its last commit is unknown. So the node drops all durable entities, and the
+//! When a session ends, the outcome of its last batches is unknown. So the node drops all durable entities, and the
 //! coordinator gives their shards new epochs.
 
 use std::collections::HashMap;
@@ -182,14 +182,14 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     if session.is_leaving.load(Ordering::SeqCst) {
         outbox.push(&ToCoordinator::Leave);
     }
-    let (batches_done, done) = mpsc::channel(1);
+    let (batches_done, done) = mpsc::channel(host::batches_in_flight_max(connection.protocol));
     let receiver = Receiver { node, outbox: &outbox, started: Instant::now(), batches_done, subscribed: Notify::new() };
     let exchange = async {
         tokio::select! {
             biased;
             _ = receiver.run(connection.stream) => {}
             () = ping(node, &outbox, receiver.started) => {}
-            _ = node.host.committer.run(node, &outbox, done) => {}
+            _ = node.host.committer.run(node, &outbox, connection.protocol, done) => {}
             () = node.topics.announce(&outbox, &receiver.subscribed) => {}
         }
         None

@@ -110,7 +110,7 @@ pub(crate) enum ToCoordinator {
     Released(Fence),
     /// The node wants no shards any more.
     Leave,
-    /// Only one is in flight at a time.
+    /// Batches are committed and answered in order. Before protocol 16, only one is in flight at a time.
     Batch(Batch),
     /// Replaces the node's topic filter. Only one is in flight at a time.
     Subscribe(Bytes),

@@ -25,7 +25,7 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,6 +48,7 @@ use self::timekeeper::Timekeeper;
 use self::versions::{VERSION_KEYS, Versions};
 use self::writer::QueuedBatch;
 use crate::environment::Connection;
+use crate::host::PIPELINED_OPERATIONS_MAX;
 use crate::idempotency::TOTAL_KEY;
 use crate::ids::{EntityId, MessageId, NAME_BYTES_MAX, SHARDS, shard_of};
 use crate::mail::COUNTS_KEY;
@@ -67,8 +68,8 @@ const TICK: Duration = Duration::from_millis(100);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest number of entity types of a cluster.
 const TYPES_MAX: usize = 1024;
-/// The largest number of batches that wait. Each session has at most one.
-const QUEUED_BATCHES_MAX: usize = 1024;
+/// The largest number of batches that wait. It is enough for 1,024 sessions.
+const QUEUED_BATCHES_MAX: usize = 1024 * PIPELINED_OPERATIONS_MAX;
 /// The largest number of jobs of operators that wait for the writer. Further ones wait on their connections.
 const QUEUED_ADMIN_JOBS_MAX: usize = 16;
 /// The pause before the table is read again.
@@ -207,8 +208,8 @@ struct Peer {
     protocol: u32,
     /// The names of the node's types, to which its fences refer.
     type_names: Vec<String>,
-    /// True while a batch of the session is unanswered.
-    has_batch: AtomicBool,
+    /// The number of the session's batches that are not answered yet.
+    unanswered_batches: AtomicUsize,
     outbox: Arc<Outbox>,
 }
 
@@ -376,7 +377,7 @@ impl Coordinator {
             node,
             protocol,
             type_names,
-            has_batch: AtomicBool::new(false),
+            unanswered_batches: AtomicUsize::new(0),
             outbox: Arc::clone(outbox),
         });
         let mut state = self.state.lock();

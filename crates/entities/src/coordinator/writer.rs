@@ -3,6 +3,9 @@
 //! Rounds run one after the other: check the fences, commit the writes as one log entry, read, confirm the leader's
 //! lease, answer. So a new owner's load sees every write of the former owner, and an entry of the scheduler waits for at
 //! most one entry of entities.
+//!
+//! A round may have several batches of one host. They keep their order, within the entry too, where the last write of a
+//! row counts. An epoch that has ended never returns, so once a batch is refused for a shard, so are all later ones.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -20,7 +23,7 @@ use super::backups::BackupProgress;
 use super::post_office::read_inbox;
 use super::{Coordinator, Peer, State, feeds, keys};
 use crate::error::EntityError;
-use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
+use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX, batches_in_flight_max};
 use crate::ids::{KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, shard_of};
 use crate::linger::Linger;
 use crate::mail::MailChange;
@@ -29,8 +32,12 @@ use crate::wire::{Batch, BatchDone, BatchMail, FoundKeys, FromCoordinator, Inbox
 
 /// The size above which a batch is malformed. A host stops at [`BATCH_BYTES`], plus one record and its mail.
 const BATCH_BYTES_MAX: usize = 8 * BATCH_BYTES;
-/// The largest number of batches of a round, which bounds the memory for their loads.
-const ROUND_BATCHES_MAX: usize = 64;
+/// The largest number of batches of a round.
+const ROUND_BATCHES_MAX: usize = 1024;
+/// The same for batches that read, which bounds the memory for what they read.
+const ROUND_READING_BATCHES_MAX: usize = 64;
+/// A round waits to fill up only if a recent one had this many writes. Smaller rounds gain less than the wait costs.
+const LINGER_WRITES_MIN: usize = 8;
 /// The size of the records that are loaded for one batch.
 const LOADED_BYTES: usize = 4 * 1024 * 1024;
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -75,7 +82,7 @@ impl QueuedBatch {
             && batch.writes.iter().all(|write| is_in_shard(write.fence, &write.key))
             && mail.reads.iter().all(|(fence, key, _)| is_in_shard(*fence, key))
             && mail.changes.iter().all(is_valid_change)
-            && !peer.has_batch.swap(true, Ordering::SeqCst);
+            && peer.unanswered_batches.fetch_add(1, Ordering::SeqCst) < batches_in_flight_max(peer.protocol);
         is_valid.then_some(QueuedBatch { peer, batch, mail, keys }).filter(|queued| queued.bytes() <= BATCH_BYTES_MAX)
     }
 
@@ -86,7 +93,9 @@ impl QueuedBatch {
             let (type_name, key) = self.writer_of(*write);
             change.bytes(type_name.len() + key.len())
         });
-        writes.chain(mail).sum::<usize>() + BATCH_BYTES / ROUND_BATCHES_MAX
+        let has_reads = !(self.batch.loads.is_empty() && self.mail.reads.is_empty() && self.keys.is_empty());
+        let batches_max = if has_reads { ROUND_READING_BATCHES_MAX } else { ROUND_BATCHES_MAX };
+        writes.chain(mail).sum::<usize>() + BATCH_BYTES / batches_max
     }
 
     /// The type and the key of a write.
@@ -185,7 +194,7 @@ pub(super) async fn run(
     mut queue: mpsc::Receiver<QueuedBatch>,
     mut admin_jobs: mpsc::Receiver<AdminJob>,
 ) -> Option<()> {
-    let mut writer = Writer { coordinator, backups: Vec::new(), linger: Linger::default() };
+    let mut writer = Writer { coordinator, backups: Vec::new(), linger: Linger::new(LINGER_WRITES_MIN) };
     let mut sweep_timer = pin!(sleep(SWEEP_INTERVAL));
     loop {
         tokio::select! {
@@ -236,7 +245,7 @@ impl Writer<'_> {
         };
         self.linger.record(batches.iter().map(|queued| queued.batch.writes.len()).sum(), started.elapsed());
         for (queued, (done, pages, keys)) in batches.iter().zip(answers) {
-            queued.peer.has_batch.store(false, Ordering::SeqCst);
+            queued.peer.unanswered_batches.fetch_sub(1, Ordering::SeqCst);
             if let Some(keys) = keys {
                 queued.peer.outbox.push(&FromCoordinator::FoundKeys(keys));
             }

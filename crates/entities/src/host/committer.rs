@@ -1,5 +1,5 @@
-//! Group commit: sends the loads and changes of all entities of a node to the coordinator, one batch at a time, and
-//! releases each answer when its batch is done. Changes of one entity in a batch are written once.
+//! Group commit: sends the loads and changes of all entities of a node to the coordinator in batches, and releases
+//! each answer when its batch is done. Changes of one entity in a batch are written once.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -7,8 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
+use super::in_flight::InFlight;
 use super::{Ownership, ReplyTo};
 use crate::error::EntityError;
 use crate::ids::MessageId;
@@ -84,11 +85,13 @@ struct OutgoingBatch {
     mail: BatchMail,
     /// The ids of the idempotency keys to look up.
     keys: Vec<MessageId>,
+    /// The size of the writes and their mail.
+    bytes: usize,
 }
 
 impl OutgoingBatch {
     fn into_item(self) -> ToCoordinator {
-        let OutgoingBatch { batch, mail, keys } = self;
+        let OutgoingBatch { batch, mail, keys, .. } = self;
         if !keys.is_empty() {
             ToCoordinator::KeyBatch(batch, mail, keys)
         } else if !mail.changes.is_empty() || !mail.reads.is_empty() {
@@ -255,22 +258,29 @@ impl Committer {
         &self,
         node: &EntityNode,
         outbox: &Outbox,
+        protocol: u32,
         mut answers: mpsc::Receiver<BatchAnswer>,
     ) -> Option<()> {
-        let mut linger = Linger::default();
+        let mut in_flight = InFlight::new(protocol);
         loop {
-            self.wait_for_queue(|length| length > 0).await;
-            // The batch leaves as it is if no more operations come.
-            let _ = timeout_at(linger.deadline(), self.wait_for_queue(|length| linger.is_large(length))).await;
-            let ((batch, operations), started) = (self.next_batch(), Instant::now());
-            if operations.is_empty() {
-                continue;
+            tokio::select! {
+                biased;
+                answer = answers.recv() => self.finish(node, in_flight.pop()?, answer?)?,
+                () = self.wait_for_batch(&in_flight.linger), if in_flight.has_room() => {
+                    let (batch, operations) = self.next_batch();
+                    if !operations.is_empty() {
+                        in_flight.push(operations, batch.bytes);
+                        outbox.push(&batch.into_item());
+                    }
+                }
             }
-            outbox.push(&batch.into_item());
-            let answer = answers.recv().await?;
-            linger.record(operations.len(), started.elapsed());
-            self.finish(node, operations, answer)?;
         }
+    }
+
+    async fn wait_for_batch(&self, linger: &Linger) {
+        self.wait_for_queue(|length| length > 0).await;
+        // The batch leaves as it is if no more operations come.
+        let _ = timeout_at(linger.deadline(), self.wait_for_queue(|length| linger.is_large(length))).await;
     }
 
     async fn wait_for_queue(&self, has_length: impl Fn(usize) -> bool) {
@@ -282,9 +292,9 @@ impl Committer {
     /// A batch, and its operations with the indices of their fences.
     fn next_batch(&self) -> (OutgoingBatch, Vec<(u32, Operation)>) {
         let mut outgoing = OutgoingBatch::default();
-        let OutgoingBatch { batch, mail, keys } = &mut outgoing;
-        let (mut operations, mut fences, mut bytes) = (Vec::new(), HashMap::new(), 0);
-        while bytes < BATCH_BYTES && operations.len() < BATCH_OPERATIONS_MAX {
+        let OutgoingBatch { batch, mail, keys, bytes } = &mut outgoing;
+        let (mut operations, mut fences) = (Vec::new(), HashMap::new());
+        while *bytes < BATCH_BYTES && operations.len() < BATCH_OPERATIONS_MAX {
             let Some(operation) = self.queue.lock().pop_front() else { break };
             if operation.ownership.is_over() {
                 continue;
@@ -300,7 +310,7 @@ impl Committer {
                 OperationKind::Commit { record, writes, .. } => {
                     let mut pending = record.lock();
                     if let Some(write) = pending.take_write(*writes, fence, &operation.key) {
-                        bytes += write.bytes(operation.ownership.type_name) + std::mem::take(&mut pending.mail_bytes);
+                        *bytes += write.bytes(operation.ownership.type_name) + std::mem::take(&mut pending.mail_bytes);
                         let changes = std::mem::take(&mut pending.mail).into_iter();
                         mail.changes.extend(changes.map(|change| (batch.writes.len() as u32, change)));
                         batch.writes.push(write);

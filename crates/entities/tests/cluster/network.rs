@@ -16,7 +16,7 @@ use starling_core::protocol::LedgerEntry;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_entities::embed::{ConnectError, Connection, EntityService, Environment, RedbStorage, ServiceConfig};
 use starling_entities::{Entities, Registered};
-use starling_quorum::{Quorum, QuorumConfig, Transport, TransportError};
+use starling_quorum::{Disk, MemoryDisk, Quorum, QuorumConfig, Transport, TransportError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -45,6 +45,10 @@ pub(crate) async fn pass_seconds(seconds: u64) {
 
 impl Node {
     pub(crate) async fn leader() -> Node {
+        Node::leader_on(Box::new(MemoryDisk::new())).await
+    }
+
+    pub(crate) async fn leader_on(disk: Box<dyn Disk>) -> Node {
         let port = Port {
             node: LEADER,
             protocol: PROTOCOL_VERSION,
@@ -54,7 +58,7 @@ impl Node {
             reset: Arc::default(),
         };
         let config = QuorumConfig { table: Some(Arc::new(RedbStorage::in_memory())), ..QuorumConfig::new(LEADER) };
-        let quorum = Quorum::start(config, Arc::new(port.clone())).await.unwrap();
+        let quorum = Quorum::start_on(config, Arc::new(port.clone()), disk).await.unwrap();
         quorum.bootstrap().await.unwrap();
         quorum.propose(LedgerEntry::Founded(Term::before_founding(1, 0))).await.unwrap();
         Node::start(port, ServiceConfig { is_host: false, quorum: Some(quorum), ..ServiceConfig::new(Vec::new()) })
