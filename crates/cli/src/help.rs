@@ -9,6 +9,7 @@ use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
 use starling_runtime::command::command_name;
 
 use crate::arguments::Cli;
+use crate::short_help::short_help;
 
 /// The options of a node that come first, without a heading of their own.
 const EVERYDAY: [&str; 7] = ["role", "join", "threads", "memory-limit", "python", "name", "death-timeout"];
@@ -37,7 +38,13 @@ const GROUPS: [(&str, &[&str]); 7] = [
 pub(crate) fn parse_args(
     args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<(Cli, ArgMatches), clap::Error> {
+    let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
     let mut command = command_named(command_name());
+    // An override applies to `--help` too, so it is set only for `-h`. Subcommands do not inherit it.
+    if args.iter().find(|arg| *arg == "-h" || *arg == "--help").is_some_and(|arg| arg == "-h") {
+        let text = short_help(&command);
+        command = command.override_help(text);
+    }
     let matches = command.try_get_matches_from_mut(args)?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     Ok((cli, matches))
@@ -102,9 +109,41 @@ mod tests {
 
     #[test]
     fn the_everyday_options_come_first() {
-        let help = command_named("node").render_help().to_string();
+        let help = command_named("node").render_long_help().to_string();
         let position = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text} in {help}"));
         let headings = GROUPS.map(|(heading, _)| position(&format!("\n{heading}:")));
         assert!(headings.is_sorted() && position("--death-timeout <") < headings[0], "{help}");
+    }
+
+    fn printed_help(args: &[&str]) -> String {
+        let error = parse_args([&["node"], args].concat()).unwrap_err();
+        assert_eq!(error.kind(), clap::error::ErrorKind::DisplayHelp);
+        error.to_string()
+    }
+
+    #[test]
+    fn only_the_short_flag_of_the_top_level_command_prints_the_groups() {
+        for args in [&["-h"][..], &["--threads", "2", "-h"]] {
+            let help = printed_help(args);
+            assert!(help.contains("\nInspect a cluster:\n") && help.lines().count() <= 60, "{help}");
+        }
+        let help = printed_help(&["status", "-h"]);
+        assert!(help.contains("--wait") && !help.contains("Inspect a cluster"), "{help}");
+    }
+
+    #[test]
+    fn the_long_help_has_all_options_and_a_single_list_of_commands() {
+        let command = command_named("node");
+        for args in [["--help"], ["help"]] {
+            let help = printed_help(&args);
+            let [_, after_heading] = help.split("\nCommands:\n").collect::<Vec<_>>()[..] else { panic!("{help}") };
+            let list = after_heading.split("\n\n").next().unwrap();
+            for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+                assert!(list.lines().any(|line| line.starts_with(&format!("  {subcommand} "))), "{subcommand}: {list}");
+            }
+            for option in command.get_arguments().filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long) {
+                assert!(help.contains(&format!("\n      --{option}")), "no --{option} in {help}");
+            }
+        }
     }
 }

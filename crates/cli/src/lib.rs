@@ -4,6 +4,7 @@
 // Each part imports only from those below it:
 //
 //   arguments, help   the command line, which `run` parses and passes on
+//   short_help        the text of `-h`
 //   commands          a file or a folder for each subcommand
 //   node              a running node: the default command, whose parts others use too
 //   cluster           how a command finds a cluster, and connects to it
@@ -23,6 +24,7 @@ mod help;
 mod node;
 mod output;
 mod process;
+mod short_help;
 mod text;
 
 use std::ffi::OsString;

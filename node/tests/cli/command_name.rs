@@ -62,7 +62,7 @@ fn check_help_of_starling(alias: &Alias, words: &[&str]) -> usize {
         assert!(help.contains(&usage), "{help}");
         assert_no_node_command(help);
     }
-    let children = subcommands(&helps[0]).into_iter();
+    let children = subcommands(&helps[1]).into_iter();
     1 + children.map(|name| check_help_of_starling(alias, &[words, &[name][..]].concat())).sum::<usize>()
 }
 
