@@ -264,7 +264,10 @@ impl SchedulerActor {
         self.runtime.spawn(async move {
             if lost_peers::turns_out_failed(&mesh, node).await {
                 tracing::warn!(worker = worker.number(), %node, %name, reason, "worker lost");
+            } else if mesh.has_left(node) || mesh.is_closed() || node == mesh.node() {
+                tracing::info!(worker = worker.number(), %node, %name, "worker left");
             } else {
+                // Only the link was lost, and the worker will register again.
                 tracing::info!(worker = worker.number(), %node, %name, reason, "worker lost");
             }
         });

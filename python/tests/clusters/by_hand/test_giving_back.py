@@ -112,7 +112,7 @@ def test_a_scheduler_and_its_workers_stop_without_warnings(lab: Lab) -> None:
     early, late = birch.join(*WITH_PYTHON).ready(), cedar.join(*WITH_PYTHON).ready()
     ash.python("client.publish_dataset(parts=client.map(abs, range(9))); starling.Lock('a').acquire()").succeeds()
     early.stop()
-    scheduler.says("worker lost").stop()
+    scheduler.says("worker left").stop()
     late.says("the link to the scheduler is closed").stop()
     assert [warnings_of(node) for node in (scheduler, early, late)] == [[]] * 3
 
