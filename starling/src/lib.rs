@@ -1,4 +1,113 @@
-//! Starling: task graphs on a mesh of equal nodes.
+//! Starling is a cluster runtime for actors, entities, tasks and collections.
+//!
+//! Every machine runs the same binary. The nodes find each other by gossip, elect a leader with Raft, and need no
+//! external database or broker.
+//!
+//! | to | use | start at |
+//! |---|---|---|
+//! | send messages to named actors on any node, as with kameo or ractor | [actors](#actors) | [`Node`], [`RemoteAddr`] |
+//! | keep durable state for each key, as with Orleans or Akka | [entities](#entities) | [`Node::entity`] |
+//! | run functions on many machines, as with Dask's futures | [tasks](#tasks) | [`Cluster`], [`Future`] |
+//! | process data that is too large for one machine | [collections](#collections) | [`Bag`] |
+//!
+//! # Actors
+//!
+//! A [`Node`] runs inside your program, and gives [actix] actors cluster-wide names. Any node can look up a name, and
+//! send messages through the resulting [`RemoteAddr`].
+//!
+//! ```
+//! use actix::{Actor, Handler, Message};
+//! use serde::{Deserialize, Serialize};
+//! use starling::{InlineContext, Node, NodeConfig, NodeRole, RemoteMessage};
+//!
+//! struct Counter(u64);
+//!
+//! impl Actor for Counter {
+//!     type Context = InlineContext<Counter>;
+//! }
+//!
+//! #[derive(Serialize, Deserialize, Message, RemoteMessage)]
+//! #[rtype(result = "u64")]
+//! #[remote(Counter)] // the actors that accept this message from other nodes
+//! struct Add(u64);
+//!
+//! impl Handler<Add> for Counter {
+//!     type Result = u64;
+//!
+//!     fn handle(&mut self, Add(number): Add, _: &mut Self::Context) -> u64 {
+//!         self.0 += number;
+//!         self.0
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let node = Node::start(NodeConfig::new(NodeRole::Auto)).await?; // a cluster of one
+//!     node.register_inline("hits", |_| Counter(0)).await?;
+//!
+//!     let hits = node.lookup::<Counter>("hits").await?; // works on any node
+//!     assert_eq!(hits.send(Add(1)).await?, 1);
+//!
+//!     node.shutdown().await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`InlineContext`] makes `Counter` an *inline* actor: while the actor is idle, a caller on the same node runs the
+//! handler directly, without waking another thread. An actor that blocks, or that needs actix's timers and streams,
+//! uses actix's own `Context` and [`Node::start_actor_on`] instead.
+//!
+//! The cluster can also [spawn](Node::spawn) an actor of either kind, and restart it from a [`Snapshot`] after a panic
+//! or the loss of a node. [`Node::start`] shows how a node joins other nodes.
+//!
+//! # Entities
+//!
+//! An entity is a virtual actor that is identified by a key, such as one cart for each user. The first message
+//! activates the entity on some node. When `send` returns, the new state is on the disks of a majority of the voters,
+//! which are the members of the Raft group. Entities need the feature `entities`, and voters with
+//! [data directories](NodeConfig::data_dir).
+//!
+#![cfg_attr(feature = "entities", doc = "```no_run")]
+#![cfg_attr(not(feature = "entities"), doc = "```ignore")]
+//! use serde::{Deserialize, Serialize};
+//! use starling::Node;
+//! use starling::entities::{Context, Durable, Entity, EntityError, Handler};
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Cart {
+//!     items: Vec<String>,
+//! }
+//!
+//! impl Entity for Cart {
+//!     const NAME: &str = "cart";
+//! }
+//!
+//! impl Durable for Cart {}
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Add(String);
+//!
+//! impl Handler<Add> for Cart {
+//!     type Reply = usize;
+//!
+//!     async fn handle(&mut self, Add(item): Add, _: &mut Context<Cart>) -> usize {
+//!         self.items.push(item);
+//!         self.items.len()
+//!     }
+//! }
+//!
+//! starling::entity!(durable Cart: Add);
+//!
+//! async fn add_tea(node: &Node) -> Result<usize, EntityError> {
+//!     node.entity::<Cart>("user-42").send(Add("tea".into())).await
+//! }
+//! # fn main() {}
+//! ```
+//!
+//! # Tasks
+//!
+//! [`#[task]`](macro@task) turns a function into a task. A [`Cluster`], the counterpart of Dask's `Client`, submits
+//! [`Call`]s of tasks and returns typed [`Future`]s, which can be the arguments of further tasks.
 //!
 //! ```no_run
 //! use starling::Cluster;
@@ -13,17 +122,21 @@
 //!     parts.iter().sum()
 //! }
 //!
-//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! let cluster = Cluster::local(2).await?; // or Cluster::connect("10.12.0.10:8786").await?
-//! let parts = cluster.map((0..100).map(square::task));
-//! let sum = cluster.submit(total::task(parts)).result().await?;
-//! assert_eq!(sum, 328_350);
-//! # Ok(())
-//! # }
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let cluster = Cluster::local(2).await?; // or Cluster::connect("10.12.0.10:8786")
+//!     let parts = cluster.map((0..100).map(square::task));
+//!     let sum = cluster.submit(total::task(parts)).result().await?;
+//!     assert_eq!(sum, 328_350);
+//!     Ok(())
+//! }
 //! ```
 //!
-//! A task may submit tasks to the cluster that it runs on. While it waits for them it releases its slot, so that
-//! recursion needs no more slots than the worker has:
+//! Tasks are compiled into the workers, so the nodes of a cluster run your binary, and [`main`] gives that binary the
+//! command line of a node.
+//!
+//! A task can submit further tasks. While the task waits for them in [`block_on`], it releases its slot on the worker, so
+//! recursion does not deadlock:
 //!
 //! ```no_run
 //! use starling::{Cluster, block_on};
@@ -40,9 +153,47 @@
 //! }
 //! ```
 //!
-//! [`Cluster`] is the client. It submits [`Call`]s, which [`task`](macro@task) generates for functions, and returns
-//! typed [`Future`]s. [`Bag`] builds on it, as do data frames (feature `frame`) and arrays (feature `array`).
-//! [`Node`] embeds a node in your program, and [`main`] makes your program a full `node` with your tasks.
+//! # Collections
+//!
+//! A [`Bag`] is a lazy collection of items, partitioned across the workers. [`task!`](prelude::task) turns a closure
+//! into a task, so that the workers can run it.
+//!
+//! ```no_run
+//! use starling::prelude::*;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let cluster = Cluster::local(2).await?;
+//!     let lengths = Bag::read_text(&cluster, "logs/*.txt")
+//!         .filter(task!(|line: &str| line.contains("ERROR")))
+//!         .map(task!(|line: &str| line.len() as u64));
+//!     println!("{} bytes of errors", lengths.sum().await?);
+//!     Ok(())
+//! }
+//! ```
+//!
+//! The module [`array`][arrays] has chunked N-dimensional arrays, and the module [`frame`][frames] has DataFrames and SQL. Both need
+//! the feature of the same name.
+//!
+//! # Features
+//!
+//! Only `visualize` is enabled by default.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `entities` | entities and topics; every leader-eligible node needs this feature too |
+//! | `frame`, `lake` | DataFrames and SQL on DataFusion; Delta Lake and Iceberg tables |
+//! | `array`, `array-linalg`, `array-zarr` | arrays; linear algebra; Zarr |
+//! | `formats` | Parquet, Avro, more compression codecs, and object stores for bags |
+//! | `dashboard`, `traces`, `manual` | the dashboard and metrics; OpenTelemetry traces; completions and man pages |
+//! | `mimalloc` | `MiMalloc`, an allocator for binaries that run tasks |
+//! | `visualize` | task graphs as SVG |
+//!
+#![cfg_attr(not(feature = "entities"), doc = "[`Node::entity`]: #features")]
+#![cfg_attr(feature = "array", doc = "[arrays]: mod@crate::array")]
+#![cfg_attr(not(feature = "array"), doc = "[arrays]: #features")]
+#![cfg_attr(feature = "frame", doc = "[frames]: mod@crate::frame")]
+#![cfg_attr(not(feature = "frame"), doc = "[frames]: #features")]
 
 pub use starling_actors::blocking;
 pub use starling_actors::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
@@ -137,41 +288,9 @@ pub use starling_core::task_stream::{StreamPage, StreamWorker, TaskOutcome, Task
 pub use starling_core::wire::{JobSummary, KeptName};
 /// Entities: an actor for each key, with durable state. Also topics, with publish and subscribe.
 ///
-/// ```no_run
-/// use serde::{Deserialize, Serialize};
-/// use starling::entities::{Context, Durable, Entity, EntityError, Handler};
-///
-/// #[derive(Default, Serialize, Deserialize)]
-/// struct Cart {
-///     items: Vec<String>,
-/// }
-///
-/// impl Entity for Cart {
-///     const NAME: &str = "cart";
-/// }
-///
-/// impl Durable for Cart {}
-///
-/// #[derive(Serialize, Deserialize)]
-/// struct Add(String);
-///
-/// impl Handler<Add> for Cart {
-///     type Reply = usize;
-///
-///     async fn handle(&mut self, Add(item): Add, _: &mut Context<Cart>) -> usize {
-///         self.items.push(item);
-///         self.items.len()
-///     }
-/// }
-///
-/// starling::entity!(durable Cart: Add);
-///
-/// # async fn run(node: starling::Node) -> Result<(), EntityError> {
-/// let count = node.entity::<Cart>("user-42").send(Add("tea".into())).await?;
-/// # Ok(())
-/// # }
-/// # fn main() {}
-/// ```
+/// Implement [`Entity`](entities::Entity) and [`Handler`](entities::Handler) for a type, register the type with
+/// [`entity!`], and send messages through an [`EntityRef`](entities::EntityRef). The [front page](crate#entities) has a
+/// complete example.
 #[cfg(feature = "entities")]
 pub mod entities {
     pub use starling_actors::{admin_of, recover, restore, restore_replacing};

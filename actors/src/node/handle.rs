@@ -13,6 +13,7 @@ use starling_remote::{Actors, InlineActor, MAILBOX_CAPACITY, RegisterError, Remo
 use starling_runtime::mesh::Mesh;
 use tokio::sync::watch;
 
+use super::doc_examples::counter_example;
 use super::leader_health::LeaderHealth;
 use super::quorum_member::QuorumMember;
 use super::shutdown::Shutdown;
@@ -22,11 +23,12 @@ use crate::node_config::Stopped;
 use starling_client::{ActorsError, Cluster, ClusterError, NodeClient, RemoteActor, Spawning, list_actors, stop_actor};
 use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 
-/// A handle to a node, from [`Node::handle`](super::Node::handle). It reaches actors, entities, topics and tasks, and is
-/// cheap to clone, so it suits the state of a web framework. Spawned actors and entities get it as a
-/// [resource](NodeHandle::resource).
+/// A cloneable handle to a node, from [`Node::handle`](super::Node::handle).
 ///
-/// It does not keep the node running: its requests fail once the node has stopped.
+/// The handle reaches actors, entities, topics and tasks, and is cheap to clone, so it suits the shared state of a web
+/// framework. Spawned actors and entities receive the handle as a [resource](NodeHandle::resource).
+///
+/// A handle does not keep the node running: requests fail once the node has stopped.
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) mesh: Mesh,
@@ -96,16 +98,26 @@ impl NodeHandle {
         Ok(Addr::new(sender))
     }
 
-    /// The address of the actor that holds a name. If none does, this node claims the name, and starts the actor if it
-    /// wins. So of all concurrent calls in the cluster, only one runs its `create_actor`.
+    /// Finds the ordinary actor with this name, or else starts it on this node.
+    ///
+    /// If no actor holds the name, this node tries to claim the name, and starts the actor if the claim succeeds. Of all
+    /// concurrent calls in the cluster, only one runs its `create_actor`.
     ///
     /// Call this for each request: the node caches where the names are. If the holder on another node turns out to have
     /// ended before it got the address's first message, the address repeats this call, provided that the call is at most
     /// 5 s old. The address keeps `create_actor` until that message.
     ///
-    /// Nobody restarts the actor after its end or the loss of its node. So a `send` to this address does not wait while
-    /// the name is free: it fails with [`RemoteError::NotHeld`], and the next call of this function starts a new actor.
-    /// The actor is stopped if it loses its name, as after a partition, or if that is unregistered.
+    /// The actor is not restarted after it ends or its node is lost. While the name is free, a `send` to this address
+    /// therefore fails with [`RemoteError::NotHeld`], and the next call of this method starts a new actor. The actor is
+    /// stopped if it loses its name, as after a network partition, or if the name is unregistered.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let room = node.lookup_or_start("room/kitchen", Threads::Shared, |_| Room).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`StartError`] has the reasons. A node that is shutting down still finds actors, but starts none.
@@ -120,8 +132,19 @@ impl NodeHandle {
         self.actors().lookup_or_start(name.into(), move || !leader_health.is_leaving(), start).await
     }
 
-    /// As [`lookup_or_start`](NodeHandle::lookup_or_start), for an [inline actor](starling_remote::InlineContext).
-    /// `create_actor` gets the actor's own address. It runs in this call, or in the `send` or `tell` that repeats the call.
+    /// Finds the [inline actor](starling_remote::InlineContext) with this name, or else starts it on this node.
+    ///
+    /// The rules of [`lookup_or_start`](NodeHandle::lookup_or_start) apply. `create_actor` receives the actor's own
+    /// address, and runs in this call, or in the `send` or `tell` that repeats the call.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.lookup_or_start_inline("hits/index.html", |_| Counter(0)).await?;
+    /// let total = hits.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`lookup_or_start`](NodeHandle::lookup_or_start).
@@ -144,12 +167,22 @@ impl NodeHandle {
         Box::pin(self.actors().lookup_or_start(name, move || !leader_health.is_leaving(), start)).await
     }
 
-    /// Claims a name in the whole cluster as [`register`](NodeHandle::register) does, and then starts an
-    /// [inline actor](starling_remote::InlineContext) under it. `create_actor` runs in the caller, and gets the actor's own
-    /// address.
+    /// Starts an [inline actor](starling_remote::InlineContext) under a cluster-wide name.
     ///
-    /// The actor ends when it stops itself or panics, when it loses its name or that is unregistered, or when the node
-    /// shuts down.
+    /// The node first claims the name, as [`register`](NodeHandle::register) does. `create_actor` then runs in the caller,
+    /// and receives the actor's own address.
+    ///
+    /// The actor ends when it stops itself or panics, when it loses its name, when the name is unregistered, or when the
+    /// node shuts down.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.register_inline("hits", |_| Counter(0)).await?;
+    /// let total = hits.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Actors::register`]. No actor was created then.
@@ -171,7 +204,16 @@ impl NodeHandle {
         self.node_client.actors()
     }
 
-    /// As [`Actors::register`].
+    /// Registers a running ordinary actor under a cluster-wide name. See [`Actors::register`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let room = node.start_actor_on(Threads::Shared, |_| Room)?;
+    /// node.register("lobby", room).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Actors::register`].
@@ -183,7 +225,16 @@ impl NodeHandle {
         self.actors().register(name, addr).await
     }
 
-    /// As [`Actors::lookup`].
+    /// Returns the address of the actor with this name, on whichever node the actor runs. See [`Actors::lookup`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.lookup::<Counter>("hits").await?;
+    /// let total = hits.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Actors::lookup`].
@@ -191,12 +242,22 @@ impl NodeHandle {
         self.actors().lookup(name).await
     }
 
-    /// As [`Cluster::spawn`].
+    /// Starts an actor that the cluster places on a node, and restarts after failures. See [`Cluster::spawn`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.spawn::<Counter>("hits", 0).await?;
+    /// let total = hits.send(Add(1)).await?; // waits while the actor restarts
+    /// node.stop_actor("hits").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn spawn<A: RemoteActor>(&self, name: impl Into<String>, args: A::Args) -> Spawning<A> {
         Spawning::new(self.actors(), name.into(), args)
     }
 
-    /// As [`Cluster::stop_actor`].
+    /// Permanently stops a spawned actor, and deletes its snapshots. See [`Cluster::stop_actor`].
     ///
     /// # Errors
     /// As [`Cluster::stop_actor`].
@@ -204,7 +265,7 @@ impl NodeHandle {
         stop_actor(self.actors(), name.into()).await
     }
 
-    /// As [`Cluster::actors_list`].
+    /// Lists the cluster's named actors. See [`Cluster::actors_list`].
     ///
     /// # Errors
     /// As [`Cluster::actors_list`].
@@ -215,7 +276,19 @@ impl NodeHandle {
 
 /// Resources, and the end of the node.
 impl NodeHandle {
-    /// The value of type `T` that the program has given to this node. All are gone once the node is dropped.
+    /// Returns the value of type `T` that the program has given to this node, such as a pool of database connections. The
+    /// node's resources are dropped with the node.
+    ///
+    /// ```no_run
+    /// # async fn run(node: starling_actors::NodeHandle) -> () {
+    /// struct Settings {
+    ///     greeting: String,
+    /// }
+    ///
+    /// node.insert_resource(Settings { greeting: "hello".into() });
+    /// assert_eq!(node.resource::<Settings>().unwrap().greeting, "hello");
+    /// # }
+    /// ```
     pub fn resource<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         self.node_client.resources().get()
     }
@@ -226,11 +299,20 @@ impl NodeHandle {
         self.node_client.resources().insert(value);
     }
 
-    /// Shuts the node down as [`Node::shutdown`](super::Node::shutdown) does, and waits for that. It goes on if this
-    /// future is dropped. The node's owner learns of it from [`Node::stopped`](super::Node::stopped), and then drops the
-    /// node, which frees its data directory.
+    /// Shuts the node down as [`Node::shutdown`](super::Node::shutdown) does, and waits until the node has stopped.
+    ///
+    /// The shutdown continues if this future is dropped. The node's owner learns of the shutdown from
+    /// [`Node::stopped`](super::Node::stopped), and then drops the node, which releases the data directory.
     ///
     /// In one of the node's own named actors, or in an entity, the call returns at once, so that the handler can finish first.
+    ///
+    /// ```no_run
+    /// # async fn run(node: starling_actors::Node) -> () {
+    /// let handle = node.handle();
+    /// tokio::spawn(async move { handle.shutdown().await });
+    /// println!("{}", node.stopped().await);
+    /// # }
+    /// ```
     pub async fn shutdown(&self) {
         let Some(shutdown) = self.shutdown.upgrade() else { return };
         let is_in_handler = self.actors().is_called_by_actor();
@@ -331,7 +413,16 @@ impl NodeHandle {
         self.node_client.dashboard().get_or_init(|| dashboard);
     }
 
-    /// As [`Node::cluster`](super::Node::cluster).
+    /// Returns a client of the node's cluster, as [`Node::cluster`](super::Node::cluster) does.
+    ///
+    /// ```no_run
+    /// # async fn run(node: starling_actors::NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let cluster = node.cluster().await?;
+    /// cluster.wait_for_workers(2).await?;
+    /// println!("tasks can use {} threads", cluster.nthreads());
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Node::cluster`](super::Node::cluster).

@@ -12,6 +12,7 @@ mod default_directory;
 mod departure;
 mod directory_actor;
 mod discovery;
+mod doc_examples;
 mod draining;
 mod duplicates;
 #[cfg(feature = "entities")]
@@ -72,6 +73,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use self::actor_host::ActorHost;
+use self::doc_examples::counter_example;
 pub use self::handle::NodeHandle;
 use self::handle::ResourcesOwner;
 pub use self::limits::raise_open_files;
@@ -92,7 +94,23 @@ use starling_link::{DataReport, Leaders, NodeStatus};
 /// The longest time that a leaving worker waits for a new scheduler.
 const RETIREMENT_RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running node. Dropping it stops it immediately; [`Node::shutdown`] first finishes its work.
+/// A member of a cluster that runs inside your program, and hosts actors, entities and tasks.
+///
+/// Start a node with [`Node::start`], and share it with the rest of the program through [`Node::handle`]. Dropping the
+/// node stops it immediately, while [`Node::shutdown`] first finishes the node's work.
+///
+/// ```no_run
+#[doc = counter_example!()]
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// # use starling_actors::{NodeConfig, NodeRole};
+/// let node = Node::start(NodeConfig::new(NodeRole::Auto)).await?;
+/// let hits = node.register_inline("hits", |_| Counter(0)).await?;
+/// hits.send(Add(1)).await?;
+/// node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("NodeServer", "ActorSwarm", "ActorSystem"))]
 pub struct Node {
     /// A trait object, so that a crate that holds a node need not compile the code that drops its parts.
     running: Box<dyn RunningNode>,
@@ -148,14 +166,42 @@ struct RetirementHandle {
 }
 
 impl Node {
-    /// Starts a node on the current tokio runtime. When this returns, a worker is registered, and the first node of a
-    /// mesh holds the scheduler. Other nodes that may hold it take part in elections, and need not have found each
-    /// other yet.
+    /// Starts a node on the current tokio runtime.
+    ///
+    /// When the call returns, a worker is registered, and the first node of a cluster runs the scheduler. Other
+    /// leader-eligible nodes take part in elections, but may not have found each other yet.
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use starling_actors::{Node, NodeConfig, NodeRole};
+    /// # use starling_runtime::mesh::parse_addr;
+    /// # use starling_runtime::secret::ClusterSecret;
+    /// let config = NodeConfig {
+    ///     listen: vec![parse_addr("/ip4/0.0.0.0/tcp/0")?], // any free port
+    ///     join: vec![parse_addr("10.12.0.10:8786")?],
+    ///     secret: Some(ClusterSecret::find(None, None)?.0),
+    ///     ..NodeConfig::new(NodeRole::Service)
+    /// };
+    /// let node = Node::start(config).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn start(config: NodeConfig) -> Result<Node, NodeError> {
         Node::start_boxed(config, MeshOptions::default()).await
     }
 
-    /// Starts a node as [`Node::start`] does, with options for its mesh.
+    /// Starts a node as [`Node::start`] does, with further options.
+    ///
+    /// ```no_run
+    /// # async fn run(config: starling_actors::NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
+    /// # use starling_actors::{MeshOptions, Node};
+    /// use std::time::Duration;
+    ///
+    /// let options = MeshOptions::default().death_timeout(Duration::from_secs(60));
+    /// let node = Node::start_with(config, options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn start_with(config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
         Node::start_boxed(config, options).await
     }
@@ -205,9 +251,20 @@ impl Node {
         self.handle().has_leader()
     }
 
-    /// Succeeds once this node can take the place of another: it has a leader, and if it may lead, the cluster's state
-    /// and any vote that it is due to get. From then on it fails only without a leader that commits, or while its own
-    /// disk hangs. Use it in a readiness probe.
+    /// Succeeds once this node is ready to serve, and can replace another node. Use this method in a readiness probe.
+    ///
+    /// A ready node knows the leader. A leader-eligible node must also have copied the cluster's state, and have become a
+    /// voter if it is due to be one. From then on, the check fails only while there is no leader that commits, or while
+    /// the node's own disk hangs.
+    ///
+    /// ```no_run
+    /// # async fn run(node: starling_actors::Node) -> () {
+    /// let (status, body) = match node.check_ready() {
+    ///     Ok(()) => (200, "ready".to_owned()),
+    ///     Err(reason) => (503, reason.to_string()),
+    /// };
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// The reason why the node is not ready.
@@ -235,7 +292,16 @@ impl Node {
         Some((&claimed.path, member.quorum.ledger()))
     }
 
-    /// A handle that reaches all that this node does, for request handlers and background tasks.
+    /// Returns a cloneable handle to this node, for request handlers and background tasks.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let handle = node.handle();
+    /// tokio::spawn(async move { handle.lookup::<Counter>("hits").await?.send(Add(1)).await });
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn handle(&self) -> NodeHandle {
         self.parts().handle.clone()
     }
@@ -245,21 +311,32 @@ impl Node {
         self.parts().role
     }
 
-    /// A client of this node's cluster, for the program that hosts the node. It uses the node's mesh. All calls return
-    /// the same client, which tasks and actors on this node use as well.
+    /// Returns a client of this node's cluster, with which the program submits tasks.
+    ///
+    /// The client uses the node's connections. All calls return the same client, which the tasks and actors on this node
+    /// use as well.
+    ///
+    /// ```no_run
+    /// # async fn run(node: starling_actors::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let cluster = node.cluster().await?;
+    /// cluster.wait_for_workers(2).await?;
+    /// println!("tasks can use {} threads", cluster.nthreads());
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`ClusterError::NoScheduler`] if nobody leads the cluster, or another error of connecting.
+    /// [`ClusterError::NoScheduler`] if the cluster has no leader, or another connection error.
     pub async fn cluster(&self) -> Result<Cluster, ClusterError> {
         self.parts().handle.cluster().await
     }
 
-    /// The node's handle on remote actors: `register`, `lookup`, groups.
+    /// Returns the node's registry of actors, which also has the groups.
     pub fn actors(&self) -> &Actors {
         &self.parts().actors
     }
 
-    /// As [`NodeHandle::start_actor_on`].
+    /// Starts an ordinary actix actor on the given threads. See [`NodeHandle::start_actor_on`].
     ///
     /// # Errors
     /// As [`NodeHandle::start_actor_on`].
@@ -271,7 +348,15 @@ impl Node {
         self.parts().handle.start_actor_on(threads, create_actor)
     }
 
-    /// As [`NodeHandle::lookup_or_start`].
+    /// Finds the ordinary actor with this name, or else starts it on this node. See [`NodeHandle::lookup_or_start`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let room = node.lookup_or_start("room/kitchen", Threads::Shared, |_| Room).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`NodeHandle::lookup_or_start`].
@@ -284,7 +369,17 @@ impl Node {
         self.parts().handle.lookup_or_start(name, threads, create_actor).await
     }
 
-    /// As [`NodeHandle::lookup_or_start_inline`].
+    /// Finds the inline actor with this name, or else starts it on this node. See
+    /// [`NodeHandle::lookup_or_start_inline`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.lookup_or_start_inline("hits/index.html", |_| Counter(0)).await?;
+    /// let total = hits.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`NodeHandle::lookup_or_start_inline`].
@@ -296,7 +391,16 @@ impl Node {
         self.parts().handle.lookup_or_start_inline(name, create_actor).await
     }
 
-    /// As [`NodeHandle::register_inline`].
+    /// Starts an inline actor under a cluster-wide name. See [`NodeHandle::register_inline`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.register_inline("hits", |_| Counter(0)).await?;
+    /// let total = hits.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`NodeHandle::register_inline`].
@@ -323,7 +427,16 @@ impl Node {
         self.parts().handle.start_actor(None, create_actor)
     }
 
-    /// Registers an actor under a name in the whole cluster: [`Actors::register`].
+    /// Registers a running ordinary actor under a cluster-wide name. See [`Actors::register`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let room = node.start_actor_on(Threads::Shared, |_| Room)?;
+    /// node.register("lobby", room).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Actors::register`].
@@ -335,31 +448,54 @@ impl Node {
         self.parts().actors.register(name, addr).await
     }
 
-    /// The address of the actor that holds a name, on whatever node it is: [`Actors::lookup`].
+    /// Returns the address of the actor with this name, on whichever node the actor runs. See [`Actors::lookup`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.lookup::<Counter>("hits").await?;
+    /// let total = hits.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// As [`Actors::lookup`].
+    #[doc(alias = "where_is")]
     pub async fn lookup<A: Actor>(&self, name: impl Into<String>) -> Result<RemoteAddr<A>, RemoteError> {
         self.parts().actors.lookup(name).await
     }
 
-    /// As [`Cluster::spawn`].
+    /// Starts an actor that the cluster places on a node, and restarts after failures. See [`Cluster::spawn`].
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let hits = node.spawn::<Counter>("hits", 0).await?;
+    /// let total = hits.send(Add(1)).await?; // waits while the actor restarts
+    /// node.stop_actor("hits").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias("supervise", "spawn_linked"))]
     pub fn spawn<A: RemoteActor>(&self, name: impl Into<String>, args: A::Args) -> Spawning<A> {
         Spawning::new(self.actors(), name.into(), args)
     }
 
-    /// As [`Cluster::stop_actor`].
+    /// Permanently stops a spawned actor, and deletes its snapshots. See [`Cluster::stop_actor`].
     ///
     /// # Errors
     /// As [`Cluster::stop_actor`].
+    #[doc(alias = "stop_gracefully")]
     pub async fn stop_actor(&self, name: impl Into<String>) -> Result<(), ActorsError> {
         stop_actor(self.actors(), name.into()).await
     }
 
-    /// As [`Cluster::actors_list`].
+    /// Lists the cluster's named actors. See [`Cluster::actors_list`].
     ///
     /// # Errors
     /// As [`Cluster::actors_list`].
+    #[doc(alias = "registered")]
     pub async fn actors_list(&self) -> Result<Vec<ActorStatus>, ActorsError> {
         list_actors(self.actors()).await
     }
@@ -429,13 +565,25 @@ impl Node {
 
     /// Finishes the node's work, notifies the other nodes that it is leaving, and stops it.
     ///
-    /// Its actors take no new messages from other nodes. Their queued and running handlers get the
+    /// The node's actors accept no new remote messages. Their queued and running handlers get the
     /// [`drain_timeout`](MeshOptions::drain_timeout) to finish, except one that has made this call. Spawned actors then
-    /// take their last snapshots and move, those that the node has started stop, and the node's tells are
-    /// delivered. Later calls through its addresses fail with [`RemoteError::Closed`].
+    /// take their last snapshots and move, the actors that the node has started stop, and the node's tells are
+    /// delivered. Later calls through the node's addresses fail with [`RemoteError::Closed`].
     ///
     /// A voter then hands its vote to a learner, for which it waits up to 20 seconds. If there is none, a node that
     /// stores entities logs what is at risk.
+    ///
+    /// ```no_run
+    /// # async fn run(node: starling_actors::Node) -> () {
+    /// use std::time::Duration;
+    ///
+    /// // In a rolling upgrade, first wait until the cluster can do without this node.
+    /// while node.check_safe_to_stop().is_err() {
+    ///     tokio::time::sleep(Duration::from_secs(1)).await;
+    /// }
+    /// node.shutdown().await;
+    /// # }
+    /// ```
     pub async fn shutdown(self) {
         let request = StopRequest::sparing_caller();
         let Some(exempt) = self.actors().exempt_caller() else { return self.leave_with(request).await };

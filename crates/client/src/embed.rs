@@ -36,6 +36,7 @@ pub trait Embed<N> {
 impl Cluster {
     /// Starts a cluster inside this process and connects to it: one scheduler node and `workers` worker nodes, on a
     /// mesh over the loopback interface. The cluster has a secret of its own. The compiler infers `N`.
+    #[doc(alias = "LocalCluster")]
     pub async fn local<N>(workers: usize) -> Result<Cluster, ClusterError>
     where
         Cluster: Embed<N>,

@@ -264,6 +264,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::NotInTask`] outside of a task, and on threads that a task has started. There, use a clone of the
     /// task's handle. Otherwise an error of connecting.
+    #[doc(alias("get_client", "worker_client"))]
     pub fn current() -> Result<Cluster, ClusterError> {
         let context = current_task().ok_or(ClusterError::NotInTask)?;
         let priority = context.user_priority.saturating_add(1);

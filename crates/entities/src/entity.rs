@@ -17,6 +17,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// [`Default::default`], which should be deterministic.
 ///
 /// Register the type with [`entity!`](crate::entity!).
+#[doc(alias("grain", "virtual actor"))]
 pub trait Entity: Default + Send + 'static {
     /// The name of the type in the cluster and in stored data. Keep it when the Rust type is renamed.
     const NAME: &'static str;

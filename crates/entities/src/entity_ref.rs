@@ -27,10 +27,42 @@ pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 /// The longest deadline. An entity stores a receipt of each message for this long.
 pub(crate) const DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
-/// The address of an entity. It is cheap, and valid wherever the entity lives.
+/// The hidden lines that define the entity `Cart` and the message `Add` for the examples of this file.
+macro_rules! cart_example {
+    () => {
+        r#"# use starling_entities::{Context, Durable, Entities, Entity, EntityRef, Handler};
+# #[derive(Default, serde::Serialize, serde::Deserialize)]
+# struct Cart { items: Vec<String> }
+# impl Entity for Cart { const NAME: &str = "cart"; }
+# impl Durable for Cart {}
+# #[derive(serde::Serialize, serde::Deserialize)]
+# struct Add(String);
+# impl Handler<Add> for Cart {
+#     type Reply = usize;
+#     async fn handle(&mut self, Add(item): Add, _: &mut Context<Cart>) -> usize {
+#         self.items.push(item);
+#         self.items.len()
+#     }
+# }
+# starling_entities::entity!(durable Cart: Add);
+# fn main() {}"#
+    };
+}
+
+/// The address of an entity. An address is cheap to create, and stays valid when the entity moves to another node.
 ///
 /// An entity handles the messages of one node in the order in which they were sent. Until its deadline, a message is
-/// resent after any failure of a node or a link, and applied once.
+/// resent after any failure of a node or a link, and is applied only once.
+///
+/// ```no_run
+#[doc = cart_example!()]
+/// # async fn run(node: Entities) -> Result<(), Box<dyn std::error::Error>> {
+/// let cart = node.entity::<Cart>("user-42");
+/// let count = cart.send(Add("tea".into())).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias = "GrainReference")]
 pub struct EntityRef<E> {
     entities: Entities,
     key: Arc<str>,
@@ -49,18 +81,44 @@ impl<E: Registered> EntityRef<E> {
         &self.key
     }
 
-    /// Sets the time that each message of this address may take: 30 seconds by default, and an hour at most.
+    /// Sets the timeout of each message from this address. The default is 30 seconds, and the maximum is one hour.
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(cart: EntityRef<Cart>) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    ///
+    /// let cart = cart.deadline(Duration::from_secs(2));
+    /// cart.send(Add("tea".into())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "timeout")]
     #[must_use]
     pub fn deadline(mut self, timeout: Duration) -> EntityRef<E> {
         self.timeout = timeout.min(DEADLINE_MAX);
         self
     }
 
-    /// Sends a message when the future is first polled, and waits for the answer. Dropping the future does not withdraw
-    /// the message.
+    /// Sends a message and waits for the reply.
+    ///
+    /// The message is sent when the future is first polled. Dropping the future does not withdraw the message.
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(cart: EntityRef<Cart>) -> Result<(), Box<dyn std::error::Error>> {
+    /// match cart.send(Add("tea".into())).await {
+    ///     Ok(count) => println!("the cart has {count} items"),
+    ///     Err(error) if error.may_be_applied() => eprintln!("the item may have been added: {error}"),
+    ///     Err(error) => eprintln!("the cart is unchanged: {error}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`EntityError::may_be_applied`] says whether the message may have changed the state.
+    #[doc(alias("ask", "call"))]
     pub fn send<M: Serialize>(
         &self,
         message: M,
@@ -78,6 +136,16 @@ impl<E: Registered> EntityRef<E> {
     ///
     /// The key has 1 to 1,024 bytes, belongs to this entity, and expires after
     /// [`IDEMPOTENCY_KEY_TTL`](Durable::IDEMPOTENCY_KEY_TTL).
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(cart: EntityRef<Cart>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let count = cart.idempotency_key("request-7").send(Add("tea".into())).await?;
+    /// let repeated = cart.idempotency_key("request-7").send(Add("tea".into())).await?;
+    /// assert_eq!(repeated, count); // the tea was added once
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn idempotency_key(&self, key: impl Into<String>) -> Idempotent<E>
     where
         E: Durable,
@@ -85,13 +153,27 @@ impl<E: Registered> EntityRef<E> {
         Idempotent { entity: self.clone(), key: key.into() }
     }
 
-    /// Queues a message without waiting for its answer. It waits only while 1,024 messages from this node to the entity
-    /// are unanswered. A queued message does not expire while the entity keeps handling messages: its deadline counts from
-    /// the entity's last progress. The change is durable once [`flush`](EntityRef::flush) has succeeded.
+    /// Queues a message without waiting for the reply.
+    ///
+    /// The call waits only while 1,024 messages from this node to the entity are unanswered. A queued message does not
+    /// expire while the entity keeps handling messages, because the deadline counts from the entity's last progress. The
+    /// change is durable once [`flush`](EntityRef::flush) has succeeded.
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(cart: EntityRef<Cart>) -> Result<(), Box<dyn std::error::Error>> {
+    /// for item in ["tea", "milk"] {
+    ///     cart.tell(Add(item.into())).await?;
+    /// }
+    /// cart.flush().await?; // both items are stored
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// If the message was not queued, for example with [`EntityError::Cycle`] if the entity waits for the calling handler.
     /// `flush` reports later failures.
+    #[doc(alias = "cast")]
     pub fn tell<M: Serialize>(&self, message: M) -> impl Future<Output = Result<(), EntityError>> + Send + use<E, M>
     where
         E: Accepts<M>,
@@ -106,6 +188,17 @@ impl<E: Registered> EntityRef<E> {
     }
 
     /// Waits until every earlier [`tell`](EntityRef::tell) from this node to the entity has been answered or has failed.
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(cart: EntityRef<Cart>) -> Result<(), Box<dyn std::error::Error>> {
+    /// cart.tell(Add("tea".into())).await?;
+    /// if let Err(error) = cart.flush().await {
+    ///     eprintln!("the tea may be missing: {error}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`EntityError::Undelivered`] if a tell of this address has failed since its last `flush`, or one of a dropped

@@ -26,6 +26,7 @@ const BROADCAST_BYTES_MAX: usize = 16 << 20;
 const BROADCAST_ROWS_MAX: usize = 1_000_000;
 
 /// A SQL session: the tables and functions that queries can use.
+#[doc(alias = "dask.dataframe")]
 #[derive(Clone)]
 pub struct Frames {
     cluster: Cluster,

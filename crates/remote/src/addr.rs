@@ -28,40 +28,46 @@ use crate::routing::pending_start::PendingStartSlot;
 use crate::routing::route::{Address, Purpose, Route, SerializedAddr};
 use crate::routing::sending::DEFAULT_TIMEOUT;
 
-/// The address of an actor of type `A`, on this node or another. It is cheap to clone. It can be part of a message or
-/// an argument of a task; there it belongs to the node that receives it.
+/// The hidden lines that define the actor `Counter` and the message `Add` for the examples of this file.
+macro_rules! counter_example {
+    () => {
+        r#"# use actix::{Actor, Handler, Message};
+# use starling_remote::{Actors, EndReason, InlineContext, RemoteAddr, RemoteMessage, RemoteRecipient};
+# #[derive(serde::Serialize, serde::Deserialize, Message, RemoteMessage)]
+# #[rtype(result = "u64")]
+# #[remote(Counter, crate = starling_remote)]
+# struct Add(u64);
+# struct Counter(u64);
+# impl Actor for Counter { type Context = InlineContext<Counter>; }
+# impl Handler<Add> for Counter {
+#     type Result = u64;
+#     fn handle(&mut self, Add(n): Add, _: &mut Self::Context) -> u64 { self.0 += n; self.0 }
+# }
+# fn main() {}"#
+    };
+}
+
+/// The address of an actor of type `A`, on this node or another.
 ///
-/// An actor gets the messages of one sender in the order in which they were sent, whatever their types, and also while it
-/// moves to another node. One node can have at most 4,096 unhandled messages to one actor, and 64 MiB if that is on another
-/// node. An address that was found by name follows the name to its next holder.
+/// An address is cheap to clone. It can be sent in a message or as an argument of a task, and then belongs to the node
+/// that receives it. An address that was found by name follows the name to its next holder.
+///
+/// An actor receives the messages of one sender in the order in which they were sent, whatever their types, even while
+/// the actor moves to another node. For backpressure, each node has a *window* of at most 4,096 unhandled messages to
+/// one actor. If the actor is on another node, the window is also limited to 64 MiB.
 ///
 /// ```no_run
-/// # use actix::{Actor, Context, Handler, Message};
-/// # use starling_remote::{Actors, RemoteMessage};
-/// # #[derive(serde::Serialize, serde::Deserialize, Message, RemoteMessage)]
-/// # #[rtype(result = "u64")]
-/// # #[remote(Counter, crate = starling_remote)]
-/// # struct Add(u64);
-/// # struct Counter(u64);
-/// # impl Actor for Counter {
-/// #     type Context = Context<Counter>;
-/// # }
-/// # impl Handler<Add> for Counter {
-/// #     type Result = u64;
-/// #     fn handle(&mut self, Add(n): Add, _: &mut Context<Counter>) -> u64 {
-/// #         self.0 += n;
-/// #         self.0
-/// #     }
-/// # }
+#[doc = counter_example!()]
 /// # async fn run(node: Actors) -> Result<(), Box<dyn std::error::Error>> {
 /// let counter = node.lookup::<Counter>("hits").await?;
 /// let total = counter.send(Add(1)).await?; // waits for the answer
 /// counter.tell(Add(2)).await?; // waits only while the actor's window is full
 /// counter.do_send(Add(3))?; // never waits
-/// counter.flush().await?; // waits until the actor has handled them
+/// counter.flush().await?; // waits until the actor has handled both messages
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("ActorRef", "RemoteActorRef"))]
 pub struct RemoteAddr<A: Actor> {
     address: Arc<Address>,
     actor: PhantomData<fn() -> A>,
@@ -108,7 +114,18 @@ impl<A: Actor> RemoteAddr<A> {
         self
     }
 
-    /// The address for one message type, without the type of the actor. It counts as a clone of this address.
+    /// Returns an address for one message type, which hides the type of the actor. The recipient counts as a clone of
+    /// this address.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(counter: RemoteAddr<Counter>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let recipient: RemoteRecipient<Add> = counter.recipient();
+    /// let total = recipient.send(Add(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "get_derived")]
     pub fn recipient<M: RemoteMessage>(&self) -> RemoteRecipient<M>
     where
         A: Accepts<M>,
@@ -116,16 +133,29 @@ impl<A: Actor> RemoteAddr<A> {
         RemoteRecipient::new(self.address.clone(), inline_call::<A, M>())
     }
 
-    /// Sends a message and waits for the answer: `addr.send(message).await`. The wait ends after 30 s, or after the
-    /// given [`deadline`](Asking::deadline), and includes the wait for capacity in the actor's window. Nothing is sent
-    /// before the first poll. If the address has a name that no actor holds at the moment, the message goes to the next
-    /// holder.
+    /// Sends a message and waits for the reply.
+    ///
+    /// The wait ends after 30 s, or after the given [`deadline`](Asking::deadline), and includes the wait for capacity in
+    /// the actor's window. Nothing is sent before the first poll. If the address has a name that no actor holds at the
+    /// moment, the message goes to the next holder.
     ///
     /// An idle [inline actor](crate::InlineContext) of this node handles the message during that poll, and the deadline
     /// does not interrupt its handler.
     ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(counter: RemoteAddr<Counter>) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    ///
+    /// let total = counter.send(Add(1)).await?;
+    /// let total = counter.send(Add(1)).deadline(Duration::from_secs(2)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Each [`RemoteError`] says whether the actor may have handled the message.
+    #[doc(alias("ask", "call"))]
     pub fn send<M: RemoteMessage>(&self, message: M) -> Asking<A, M>
     where
         A: Accepts<M>,
@@ -152,15 +182,28 @@ impl<A: Actor> RemoteAddr<A> {
         answer.map_err(|_| message)
     }
 
-    /// Queues a message, and waits while the actor's window is full. `Ok` does not mean that the actor has handled the
-    /// message. If the message is lost, the next use of the address, or [`flush`](RemoteAddr::flush), reports that.
+    /// Queues a message without waiting for the reply.
+    ///
+    /// The call waits while the actor's window is full. `Ok` does not mean that the actor has handled the message. If the
+    /// message is lost, the next use of the address, or [`flush`](RemoteAddr::flush), reports the loss.
     ///
     /// While the actor moves to another node, the call waits for up to 30 s. To learn of a move, the first tell to a
     /// named actor on another node waits for one round trip.
     ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(counter: RemoteAddr<Counter>) -> Result<(), Box<dyn std::error::Error>> {
+    /// for number in 0..1_000_000 {
+    ///     counter.tell(Add(number)).await?; // slows down to the pace of the actor
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`RemoteError::Undelivered`] if earlier messages were lost. Any other error says why this message cannot be
     /// queued.
+    #[doc(alias = "cast")]
     pub async fn tell<M: RemoteMessage>(&self, message: M) -> Result<(), RemoteError>
     where
         A: Accepts<M>,
@@ -173,10 +216,21 @@ impl<A: Actor> RemoteAddr<A> {
     /// If the holder of the name has ended, a next holder on this node gets the message. Otherwise the call fails and
     /// starts a lookup, so that later calls reach a holder on another node.
     ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(counter: RemoteAddr<Counter>) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Err(refused) = counter.do_send(Add(1)) {
+    ///     eprintln!("the message was not queued: {refused}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full, or that earlier
     /// calls of this task still wait after a move. [`RemoteError::Undelivered`] means that earlier messages were lost, and
     /// [`RemoteError::Stopped`] that the actor has stopped. Any other error says why the message cannot be queued.
+    #[doc(alias("try_send", "send_message"))]
     pub fn do_send<M: RemoteMessage>(&self, message: M) -> Result<(), Refused<M>>
     where
         A: Accepts<M>,
@@ -184,10 +238,21 @@ impl<A: Actor> RemoteAddr<A> {
         self.address.do_send(message, find_enqueue::<A, M>)
     }
 
-    /// Waits until the actor has handled every earlier `tell` and `do_send` of this address and its clones, including
-    /// the futures of asynchronous handlers. If the actor is on another node, it also waits for those of this node's
-    /// other addresses. It does not wait for the answer to a `send`. An actor that flushes its own address waits only
-    /// until the handlers have started.
+    /// Waits until the actor has handled every earlier `tell` and `do_send` of this address and its clones.
+    ///
+    /// The wait includes the futures of asynchronous handlers. If the actor is on another node, it also includes the
+    /// messages from this node's other addresses of the actor. It does not include the reply to a `send`. An actor that
+    /// flushes its own address waits only until the handlers have started.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(counter: RemoteAddr<Counter>) -> Result<(), Box<dyn std::error::Error>> {
+    /// counter.tell(Add(1)).await?;
+    /// counter.tell(Add(2)).await?;
+    /// counter.flush().await?; // both messages have been handled
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`RemoteError::Undelivered`] if some messages were not handled, or if that cannot be known.
@@ -195,11 +260,24 @@ impl<A: Actor> RemoteAddr<A> {
         self.address.flush().await
     }
 
-    /// Waits until the actor has ended or its node is gone, and returns the reason. This watches the actor that the
-    /// address leads to at the time of the call, not later holders of its name.
+    /// Waits until the actor has ended or its node is gone, and returns the reason.
+    ///
+    /// The call watches the actor that the address refers to at the time of the call, and not later holders of the name.
+    ///
+    /// ```no_run
+    #[doc = counter_example!()]
+    /// # async fn run(counter: RemoteAddr<Counter>) -> Result<(), Box<dyn std::error::Error>> {
+    /// match counter.end_reason().await? {
+    ///     EndReason::Stopped => println!("the counter has stopped"),
+    ///     reason => eprintln!("the counter is gone: {reason:?}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`RemoteError::NotBound`] if the address belongs to no node.
+    #[doc(alias("monitor", "link", "wait_for_shutdown"))]
     pub async fn end_reason(&self) -> Result<EndReason, RemoteError> {
         self.address.end_reason().await
     }
@@ -242,6 +320,7 @@ pub struct Asking<A: Actor, M> {
 
 impl<A: Actor, M> Asking<A, M> {
     /// Sets the time limit for the answer.
+    #[doc(alias("timeout", "reply_timeout", "call_t"))]
     pub fn deadline(self, deadline: Duration) -> Asking<A, M> {
         Asking { deadline, ..self }
     }

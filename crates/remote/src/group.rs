@@ -21,6 +21,7 @@ use crate::protocol::wire::{ActorId, ActorInfo, ToHost};
 const NO_ACTOR: ActorId = 0;
 
 /// The actors of type `A`, on all nodes, that have joined a group.
+#[doc(alias("pg", "process group"))]
 pub struct Group<A> {
     actors: Actors,
     name: String,

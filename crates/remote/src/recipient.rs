@@ -24,6 +24,7 @@ use crate::routing::sending::DEFAULT_TIMEOUT;
 /// The address of an actor of any type that accepts messages of type `M`, as actix's `Recipient`. It comes from
 /// [`RemoteAddr::recipient`](crate::RemoteAddr::recipient), and behaves as that address does: it is cheap to clone, can
 /// be a key or a part of a message, and follows a name.
+#[doc(alias("Recipient", "DerivedActorRef"))]
 pub struct RemoteRecipient<M: RemoteMessage> {
     address: Arc<Address>,
     /// `None` also in a recipient that was decoded, since that does not know the actor's type.

@@ -29,6 +29,7 @@ const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(1);
 ///
 /// # Panics
 /// Outside of a tokio runtime's context; executor threads are always in one.
+#[doc(alias = "secede")]
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Handle::current();
     let Some((shared, thread_index)) = current_executor() else { return runtime.block_on(future) };

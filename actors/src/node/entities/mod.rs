@@ -30,6 +30,7 @@ use tokio::time::timeout;
 
 pub use self::recovery::{recover, restore, restore_replacing};
 use super::departure::DRAIN_TIMEOUT;
+use super::doc_examples::cart_example;
 use super::{Node, NodeHandle, backup};
 use crate::metrics::{FeedLag, backlog_metrics, entity_metrics, name_of, node_metrics};
 use crate::node_config::{MeshOptions, NodeRole};
@@ -45,7 +46,17 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDLER_THREADS_MIN: usize = 4;
 
 impl Node {
-    /// The address of the entity of type `E` with this key, on whatever node it is.
+    /// Returns the address of the entity of type `E` with this key, on whichever node the entity runs. The first message
+    /// activates the entity.
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let cart = node.entity::<Cart>("user-42");
+    /// let count = cart.send(Add("tea".into())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn entity<E: Registered>(&self, key: impl AsRef<str>) -> EntityRef<E> {
         self.entities().entity(key)
     }
@@ -69,7 +80,16 @@ impl Node {
 }
 
 impl NodeHandle {
-    /// As [`Node::entity`].
+    /// Returns the address of the entity of type `E` with this key, as [`Node::entity`] does.
+    ///
+    /// ```no_run
+    #[doc = cart_example!()]
+    /// # async fn run(node: NodeHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let cart = node.entity::<Cart>("user-42");
+    /// let count = cart.send(Add("tea".into())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn entity<E: Registered>(&self, key: impl AsRef<str>) -> EntityRef<E> {
         self.entities().entity(key)
     }

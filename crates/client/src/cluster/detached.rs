@@ -200,6 +200,7 @@ impl Cluster {
     /// The first known failure among the futures. [`ClientError::ForeignFuture`] if one is not of this client's job.
     /// [`ClientError::NotKept`] if the name is taken, empty, or longer than 256 bytes, or if the voters do not record
     /// the data set. After [`ClientError::SchedulerLost`] it may be published or not.
+    #[doc(alias = "publish_dataset")]
     pub async fn publish<'a, T: TaskOutput + 'a>(
         &self,
         name: impl Into<String>,
@@ -224,6 +225,7 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::NoSuchDataSet`] if there is no data set of this name. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found.
+    #[doc(alias = "get_dataset")]
     pub async fn data_set<T: TaskOutput>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, ClientError> {
         let name = name.into();
         let kept_name = KeptName::DataSet(name.clone());
@@ -235,6 +237,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.
+    #[doc(alias = "list_datasets")]
     pub async fn data_sets(&self) -> Result<Vec<String>, ClientError> {
         let mut names: Vec<String> = self.jobs().await?.into_iter().flat_map(|job| job.data_sets).collect();
         names.sort_unstable();
@@ -246,6 +249,7 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::NoSuchDataSet`] if there is no data set of this name. [`ClientError::NotForgotten`] and
     /// [`ClientError::SchedulerLost`] as for [`Cluster::forget`].
+    #[doc(alias = "unpublish_dataset")]
     pub async fn unpublish(&self, name: impl Into<String>) -> Result<(), ClientError> {
         let name = name.into();
         let existed = self.forget_kept(KeptName::DataSet(name.clone())).await?;

@@ -96,6 +96,7 @@ impl ConnectOptions {
 
 /// A client's handle on a cluster. Clones share one client. The client disconnects, and an embedded cluster shuts down,
 /// when the last clone and the last [`Future`] are dropped.
+#[doc(alias = "Client")]
 #[derive(Clone)]
 pub struct Cluster {
     client: ClientHandle,
@@ -597,6 +598,7 @@ impl Cluster {
     /// Disconnects, after the cluster has accepted all [fire-and-forget](Cluster::fire_and_forget) tasks, and the
     /// nodes of actors have all tells. Remaining futures fail from then on, and an embedded cluster shuts down. Does nothing on a handle from
     /// [`Cluster::current`], which belongs to the node.
+    #[doc(alias = "close")]
     pub async fn shutdown(self) {
         self.shutdown_boxed().await;
     }

@@ -46,6 +46,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Cluster::demand`]. In that case nothing was decided.
+    #[doc(alias = "adapt")]
     pub async fn autoscale(
         &self,
         autoscaler: &mut Autoscaler,

@@ -33,6 +33,7 @@ impl Cluster {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "get_task_stream")]
     pub fn record_tasks(&self) -> TaskRecording {
         self.client.begin_recording();
         TaskRecording { cluster: self.clone(), first_page: Some(self.client.request_task_stream(u64::MAX)) }

@@ -54,6 +54,7 @@ pub enum Placement {
 }
 
 /// The conditions under which a spawned actor is restarted.
+#[doc(alias("RestartPolicy", "supervisor"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restart {
     /// The actor is given up after a panic, and when its node is lost. It restarts only to undo a change of its state

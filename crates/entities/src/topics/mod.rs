@@ -42,6 +42,7 @@ const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A topic with messages of type `M`. Subscribers get each message at most once, in the order of its publisher's node.
 /// Messages are not stored.
+#[doc(alias("PubSub", "OutputPort"))]
 pub struct Topic<M> {
     node: Arc<EntityNode>,
     name: Arc<str>,

@@ -56,6 +56,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const CONCURRENT_QUERIES: usize = 32;
 
 /// Remote actors as one node or client sees them. Clones share their state.
+#[doc(alias("registry", "ActorRegistry"))]
 #[derive(Clone)]
 pub struct Actors {
     shared: Arc<ActorsShared>,

@@ -18,6 +18,7 @@ pub enum Ended {
 }
 
 /// The reason why a watched actor ended.
+#[doc(alias("ActorStopReason", "SupervisionEvent"))]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum EndReason {

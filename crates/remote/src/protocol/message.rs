@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 ///
 /// With `#[remote(Actor, by_name = true)]`, the message and its result are encoded with the names of their fields. Two
 /// builds then understand each other although one has added a field with a default.
+#[doc(alias("remote_message", "RactorClusterMessage"))]
 #[diagnostic::on_unimplemented(
     note = "for a message to an actor on another node, add `#[derive(RemoteMessage)]`",
     note = "for an entity, import `starling::entities::Accepts`: `starling::Accepts` and `RemoteMessage` are for actors"
