@@ -298,7 +298,7 @@ function answer(state, url, clientComputations) {
     const failure = state.events.findLast((event) => event.task === task);
     if (failure) return { task, name: "", text: `task ${task} has been released after this failure:\n${failure.text}`, traceback: failure.traceback };
     const key = state.jobs[task.split(".")[0]] && Object.keys(WHY)[Math.floor(task.split(".")[1] / 1_000)];
-    return { task, name: "flights::clean", text: `task flights::clean (${task}) ${WHY[key] ?? "is not known: it was never submitted, or everybody who held its result has released it"}` };
+    return { task, name: "flights::clean", text: `task flights::clean (${task}) ${WHY[key] ?? "is not known: it was never submitted, or all clients that held its result have released it"}` };
   }
   const job = state.jobs[/^jobs\/(\d+)\/graph$/.exec(path)?.[1]];
   if (job && job.name !== "") return { nodes: Object.entries(job.functions).map(([name, counts]) => ({ name, task: null, counts: statesOf(counts) })), edges: [[0, 1, 4_800], [1, 2, 4_800], [2, 3, 36_000]] };
@@ -348,7 +348,7 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
     const json = (status, value, headers = {}) => response.writeHead(status, { "content-type": "application/json", ...headers }).end(JSON.stringify(value));
     if (url.pathname.startsWith("/api/")) {
       const given = request.headers.authorization?.replace("Bearer ", "") ?? /mock=([^;]+)/.exec(request.headers.cookie ?? "")?.[1];
-      if (token && given !== token) return json(401, { error: "give the token: `node dashboard` prints a link with it" });
+      if (token && given !== token) return json(401, { error: "a token is required: `node dashboard` prints a link with it" });
       if (url.pathname === "/api/session") return response.writeHead(204, { "set-cookie": `mock=${given}; HttpOnly; SameSite=Strict; Path=/` }).end();
       if (url.pathname === "/api/v1/stream") {
         response.writeHead(200, { "content-type": "text/event-stream", "cache-control": "no-cache" });
@@ -361,7 +361,7 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
         return json(504, { error: "the cluster does not answer in time: it is busy, or has no leader; check `node status`" });
       }
       const value = answer(state, url, computations(scenario, state.at_ms, started_ms));
-      return value ? json(200, value) : json(400, { error: "this is not a task's id: write it as JOB.INDEX, such as 7.12" });
+      return value ? json(200, value) : json(400, { error: "this is not a task id: write it as JOB.INDEX, such as 7.12" });
     }
     const types = { "/": "text/html", "/app.js": "text/javascript", "/app.css": "text/css" };
     const type = types[url.pathname];

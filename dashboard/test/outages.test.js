@@ -106,7 +106,7 @@ test("an election is shown, and so is a cluster that cannot elect", async (conte
   assert.ok((await termOf()) > firstTerm);
   await page.getByRole("row", { name: new RegExp(`^${leader.name} down`) }).waitFor();
   await show(page, "events");
-  for (const event of [`(${node.name}|${third.name}) leads, in term`, "nobody leads", `node ${leader.name} is down`]) {
+  for (const event of [`(${node.name}|${third.name}) leads, in term`, "there is no leader", `node ${leader.name} is down`]) {
     await page.getByText(new RegExp(`^${event}`)).first().waitFor();
   }
 });

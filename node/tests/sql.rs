@@ -179,8 +179,8 @@ fn usage_errors_include_a_hint() {
     assert!(usage_error(&["--table", "a=none.csv"]).contains("table a: there is no file at none.csv"));
     fs::write(home.path("x.doc"), "x").unwrap();
     assert!(usage_error(&["--table", "a=x.doc"]).contains("x.doc has no known extension: it should end in .csv"));
-    assert!(usage_error(&["--output", "parquet"]).contains("give --output-file FILE.parquet"));
-    assert!(usage_error(&["--workers", "0"]).contains("give at least 1"));
+    assert!(usage_error(&["--output", "parquet"]).contains("pass --output-file FILE.parquet"));
+    assert!(usage_error(&["--workers", "0"]).contains("use at least 1"));
     assert!(
         home.sql(&["SELECT 1; SELECT 2", "--output-file", "x.csv"])
             .expect_failure(2)

@@ -37,7 +37,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// The file cannot be created or read.
-    #[error("the recording {path} cannot be written: {source}; give --record another file")]
+    #[error("the recording {path} cannot be written: {source}; pass another file to --record")]
     Io {
         /// The file.
         path: PathBuf,
@@ -45,13 +45,15 @@ pub enum RecordError {
         source: io::Error,
     },
     /// The file exists and is not a recording.
-    #[error("{path} exists and is not a recording, so it is not replaced: give --record another file, or move it away")]
+    #[error(
+        "{path} exists and is not a recording, so it is not replaced: pass another file to --record, or move it away"
+    )]
     NotARecording {
         /// The file.
         path: PathBuf,
     },
     /// Another process records to this file.
-    #[error("another process records to {path}: give --record another file")]
+    #[error("another process records to {path}: pass another file to --record")]
     InUse {
         /// The file.
         path: PathBuf,

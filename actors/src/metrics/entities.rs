@@ -12,7 +12,7 @@ pub fn entity_metrics(overview: &EntityOverview, status: &NodeStatus) -> String 
     for (name, kind, help, value) in [
         ("starling_entity_commits_total", "counter", "The log entries of this leader for entities", overview.commits),
         ("starling_entity_posts", "gauge", "The stored posts that are not handled yet", overview.undelivered_posts),
-        ("starling_entity_dead_letters", "gauge", "The messages that are set aside", overview.dead_letters),
+        ("starling_entity_dead_letters", "gauge", "The dead letters", overview.dead_letters),
         ("starling_entity_table_bytes", "gauge", "The size of the leader's table on disk", overview.table_bytes),
         ("starling_entity_log_bytes", "gauge", "The size of the leader's log on disk", overview.log_bytes),
         ("starling_entity_lagging_nodes", "gauge", "The nodes whose copy is behind", overview.lagging.len() as u64),

@@ -213,7 +213,7 @@ impl Search<'_> {
                 data_dir::claim_at(&stored.path).ok().map(Claim::Other)
             };
             if claim.is_some() {
-                tracing::info!("the cluster lists the node in {}, so this one takes its place", stored.path.display());
+                tracing::info!("the cluster lists the node in {}, so this node takes its place", stored.path.display());
                 return Ok(claim);
             }
         }
@@ -282,8 +282,8 @@ impl Search<'_> {
         match claimed.and_then(|claimed| claimed.check_space().map(|()| claimed)) {
             Err(DataError::Io { path, source }) => {
                 tracing::warn!(
-                    "{} cannot be written ({source}), so this node joins only as a worker: to let it vote, give it a \
-                     --data-dir that can",
+                    "{} cannot be written ({source}), so this node joins only as a worker: to let the node vote, \
+                     pass a writable --data-dir",
                     path.parent().unwrap_or(&path).display()
                 );
                 Ok(Claim::Unwritable)
@@ -308,7 +308,7 @@ impl Search<'_> {
         };
         let of_other_hosts = self.stored.of_other_hosts.iter().filter(is_relevant).map(|stored| {
             let host = stored.host().map_or_else(|| "another host".to_owned(), |host| format!("the host {host:?}"));
-            (stored, format!("belongs to {host}: if that was this machine's name, and this machine is no clone,"))
+            (stored, format!("belongs to {host}: if that was this machine's name, and this machine is not a clone,"))
         });
         let of_other_ports = self.stored.of_other_ports.iter().filter(is_relevant);
         let of_other_ports = of_other_ports.map(|stored| (stored, "was for another --listen or --join:".to_owned()));
@@ -317,7 +317,7 @@ impl Search<'_> {
         let superseded = superseded.map(|stored| (stored, "another cluster has superseded:".to_owned()));
         for (stored, reason) in of_other_hosts.chain(of_other_ports).chain(superseded).take(NAMED_MAX) {
             let (path, option) = (stored.path.display(), data_dir_option(&stored.path));
-            let text = format!("passed over the data directory {path}, which {reason} {option} resumes it");
+            let text = format!("skipped the data directory {path}, which {reason} {option} resumes it");
             if resumed.is_none() { tracing::warn!("{text}") } else { tracing::info!("{text}") }
         }
     }

@@ -72,7 +72,10 @@ pub(super) async fn bootstrap_together(
             }
         }
         if !missing.is_empty() && missing != last_missing {
-            tracing::info!(addresses = missing.join(", "), "a new cluster is founded only once these answer too");
+            tracing::info!(
+                addresses = missing.join(", "),
+                "a new cluster is bootstrapped only once these nodes answer too"
+            );
         }
         let founders: BTreeSet<NodeId> = found.values().copied().collect();
         // One address may stand for all nodes, so a node that finds only itself there knows nothing about the others.
@@ -86,7 +89,7 @@ pub(super) async fn bootstrap_together(
                     sleep(REFUSAL_DELAY).await;
                     // A node of an earlier release may have founded the cluster, which this one then joins.
                     if quorum.is_new() {
-                        tracing::error!(%weakness, "no cluster was founded");
+                        tracing::error!(%weakness, "no cluster was bootstrapped");
                         stop.send_replace(Some(Stopped::WeakSecret(weakness)));
                     }
                     return;
@@ -94,11 +97,12 @@ pub(super) async fn bootstrap_together(
                 return quorum
                     .bootstrap()
                     .await
-                    .unwrap_or_else(|error| tracing::warn!(%error, "no cluster was founded"));
+                    .unwrap_or_else(|error| tracing::warn!(%error, "no cluster was bootstrapped"));
             }
             has_warned = true;
             tracing::warn!(
-                "this node founds no cluster: that needs one address for each of several nodes, with this one among them"
+                "this node does not bootstrap a cluster: bootstrapping needs one address for each of several nodes, \
+                 including this node"
             );
         }
         last_missing = missing;

@@ -134,7 +134,12 @@ impl Leadership {
         let recording = self.record.as_ref().and_then(|record| start_recording(record, &header));
         let (expected, recovery_timeout) =
             if is_first { (Vec::new(), RECOVERY_TIMEOUT) } else { self.expected_workers() };
-        tracing::info!(term = term.number(), kept = ledger.kept.len(), workers = expected.len(), "this node leads");
+        tracing::info!(
+            term = term.number(),
+            kept = ledger.kept.len(),
+            workers = expected.len(),
+            "this node is the leader"
+        );
         self.leaders.observe_leader(term, self.mesh.node());
         let leader_term = LeaderTerm { id: term, raft_term, quorum: quorum.clone() };
         self.inboxes.directory.push(directory_actor::DirectoryInput::BeginTerm(Box::new(

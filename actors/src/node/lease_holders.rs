@@ -82,7 +82,10 @@ impl LeaseHolders {
         let (term, nodes) = (list.term.id, list.nodes);
         Some(runtime.spawn_blocking(move || {
             if let Err(error) = lease_holders::write(&directory, term, &nodes) {
-                tracing::warn!(%error, "could not store the list of the nodes with names, so the next start waits longer");
+                tracing::warn!(
+                    %error,
+                    "could not store the list of the nodes with named actors, so the next start waits longer"
+                );
             }
         }))
     }
@@ -98,6 +101,6 @@ async fn send_to_voters(UnsentList { term, mesh, nodes }: UnsentList) {
         }
     }
     for error in join_all(requests).await.into_iter().filter_map(Result::err) {
-        tracing::debug!(%error, "a voter has not got the list of the nodes with names");
+        tracing::debug!(%error, "a voter has not received the list of the nodes with named actors");
     }
 }

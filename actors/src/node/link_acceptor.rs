@@ -272,7 +272,7 @@ impl LinkAcceptor {
                 return question::answer(link, async { overview() }).await;
             }
             (Ok(Hello::EntitySession | Hello::EntityAdmin), Some(_)) => LinkRefusal::KeepsNothing(format!(
-                "the leader {:?} was built without the feature `entities`: every node that may lead needs it",
+                "the leader {:?} was built without the feature `entities`: every leader-eligible node needs it",
                 self.name
             )),
             (Ok(_), _) => {

@@ -123,8 +123,8 @@ impl QuorumMember {
         };
         if timeout(time_limit, has_leader).await.is_err() {
             let may_start_anew = !self.quorum.is_new() && !self.quorum.view().borrow().has_table;
-            let alternative = if may_start_anew { ", or give another --data-dir for a new cluster" } else { "" };
-            tracing::warn!("nobody leads yet: start more of the cluster's voters{alternative}");
+            let alternative = if may_start_anew { ", or pass another --data-dir for a new cluster" } else { "" };
+            tracing::warn!("there is no leader yet: start more of the cluster's voters{alternative}");
         }
         // The program may issue a ticket as soon as its node has started.
         self.report_lineage();
@@ -178,7 +178,7 @@ impl QuorumMember {
         let has_no_vote = self.quorum.hand_over(time_limit).await;
         if has_no_vote && view.has_table && view.leader.is_none() {
             tracing::warn!(
-                "nobody leads: keep this node's data directory, which may have the last copy of the entities"
+                "there is no leader: keep this node's data directory, which may have the last copy of the entities"
             );
         }
         if has_no_vote || !view.has_table {
@@ -193,9 +193,9 @@ impl QuorumMember {
         );
         let risk = match remains {
             _ if view.voters.len() == 1 => {
-                "entities answer again when it is back, and all are lost without its data directory"
+                "entities answer again when this node is back, and all are lost without its data directory"
             }
-            Ok(()) => "the cluster survives one loss less until it is back or replaced",
+            Ok(()) => "the cluster tolerates one failure fewer until this node is back or replaced",
             Err(_) => {
                 "entities answer again when a majority of the voters is back; without their data directories, the cluster \
                  must be recovered from another one, and may lose its last changes"

@@ -30,7 +30,7 @@ pub enum NotReady {
 #[non_exhaustive]
 pub enum UnsafeToStop {
     /// The node votes or stores entities, and knows no leader.
-    #[error("this node has the cluster's state, and nobody leads")]
+    #[error("this node has the cluster's state, and there is no leader")]
     NoLeader,
     /// A change of the voters is not complete.
     #[error("the voters are changing")]

@@ -207,7 +207,7 @@ impl RegistryActor {
         if left_out > 0 && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 left_out,
-                "this node has more outputs than it announces: data sets and the largest ones are announced first"
+                "this node has more outputs than it announces: datasets and the largest ones are announced first"
             );
         }
         self.last_change = Instant::now();

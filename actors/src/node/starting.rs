@@ -140,7 +140,10 @@ impl Node {
         };
         let (mesh, events) = match start_mesh(listen.clone()).await {
             Err(MeshError::PortInUse { addr } | MeshError::Listen { addr, .. }) if listen != config.listen => {
-                tracing::info!(%addr, "the port of this node's last run is not free, so it takes another");
+                tracing::info!(
+                    %addr,
+                    "the port of this node's last run is in use, so the node listens on another port"
+                );
                 start_mesh(config.listen.clone()).await?
             }
             started => started?,

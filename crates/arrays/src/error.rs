@@ -95,7 +95,7 @@ pub enum BuildError {
     #[error(transparent)]
     Kernel(#[from] KernelError),
     /// The elements have another type.
-    #[error("the elements are {found}, not {expected}: convert them by astype")]
+    #[error("the elements are {found}, not {expected}: convert them with astype")]
     DType {
         /// The type that is needed.
         expected: DType,

@@ -200,7 +200,7 @@ impl<T: Element> Array<T> {
             let (depth, axes) = (depth.as_ref(), node.grid.axes.len());
             if depth.len() != axes {
                 return Err(BuildError::Shape(format!(
-                    "the depth {depth:?} does not fit: give one for each of {axes} axes"
+                    "the depth {depth:?} does not fit: pass one for each of {axes} axes"
                 )));
             }
             let input = match mode {

@@ -47,7 +47,7 @@ impl Blocks {
             Blocks::Auto => Ok(auto_grid(shape, dtype)),
             Blocks::Of(block) if block.len() == shape.len() => Ok(Grid::regular(shape, block)),
             Blocks::Of(block) => Err(BuildError::Shape(format!(
-                "blocks {block:?} do not fit the shape {shape:?}: give {} lengths, 0 for a whole axis",
+                "blocks {block:?} do not fit the shape {shape:?}: pass {} lengths, 0 for a whole axis",
                 shape.len()
             ))),
             Blocks::Whole(_) => self.grid_from(&auto_grid(shape, dtype), dtype),

@@ -20,7 +20,7 @@ pub enum ClusterError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// The client has no address of a node.
-    #[error("a client needs a node to connect to: give an address, such as 10.12.0.10:8786")]
+    #[error("a client needs a node to connect to: pass an address, such as 10.12.0.10:8786")]
     NoAddress,
     /// The cluster has no leader. The text gives the reason and the remedy.
     #[error("{0}")]

@@ -125,8 +125,8 @@ pub enum ProcessesError {
     Start(#[from] std::io::Error),
     /// A process exited before it became a worker.
     #[error(
-        "a worker's process has ended at its start ({0}): it runs this program up to `local_processes`, so call that first in \
-         `main`"
+        "a worker's process exited during startup ({0}): it runs this program up to `local_processes`, so call that \
+         first in `main`"
     )]
     Ended(ExitStatus),
     /// Some processes have not become workers in time.

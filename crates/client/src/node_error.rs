@@ -22,7 +22,7 @@ pub enum NodeError {
     Thread(#[from] std::io::Error),
     /// The mesh that was joined at this address has no leader.
     #[error(
-        "joined the mesh at {0}, but nobody leads it: start a scheduler with `{command} --role scheduler`, or \
+        "joined the mesh at {0}, but it has no leader: start a scheduler with `{command} --role scheduler`, or \
          restart the voters that `{command} status` shows as down",
         command = command_name()
     )]
@@ -37,7 +37,7 @@ pub enum NodeError {
     #[error(transparent)]
     Quorum(#[from] QuorumError),
     /// A worker has no address to join.
-    #[error("a worker needs a node to join: give --join ADDRESS, such as --join 10.12.0.10:8786")]
+    #[error("a worker needs a node to join: pass --join ADDRESS, such as --join 10.12.0.10:8786")]
     NoJoin,
     /// The scheduler refused the worker.
     #[error("the scheduler refused this node: {0}")]
@@ -73,13 +73,14 @@ pub enum DataError {
     },
     /// The file with the node's identity is damaged.
     #[error(
-        "{} is damaged and holds no node's identity: restore it, or start the node as a new one with another --data-dir",
+        "{} is damaged and holds no node identity: restore it, or start the node as a new one with another --data-dir",
         .0.display()
     )]
     Identity(PathBuf),
     /// Another node uses the directory.
     #[error(
-        "the data directory {} is in use by another node: stop that, or start this one with another --data-dir", .0.display()
+        "the data directory {} is in use by another node: stop that node, or start this one with another --data-dir",
+        .0.display()
     )]
     InUse(PathBuf),
 }

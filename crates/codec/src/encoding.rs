@@ -22,7 +22,7 @@ pub enum EncodeError {
     #[error("it needs the names of its fields or variants")]
     NeedsNames,
     /// The value must go by name, and would be changed by that.
-    #[error("it must be encoded by name, but {0}")]
+    #[error("it needs the self-describing encoding, but {0}")]
     ByName(String),
 }
 

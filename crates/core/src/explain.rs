@@ -181,7 +181,7 @@ impl fmt::Display for Explanation {
         }
         match &self.why {
             Why::Forgotten => {
-                write!(f, " is not known: it was never submitted, or everybody who held its result has released it")
+                write!(f, " is not known: it was never submitted, or all clients that held its result have released it")
             }
             Why::Kept { tasks_max } => write!(
                 f,

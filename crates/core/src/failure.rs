@@ -176,7 +176,7 @@ impl fmt::Display for FailureCause {
             FailureCause::Panicked { message, location: Some(at) } => write!(f, "panicked at {at}: {message}"),
             FailureCause::Panicked { message, location: None } => write!(f, "panicked: {message}"),
             FailureCause::WorkersLost { count } => {
-                write!(f, "was given up: {count} workers were lost while they ran it")
+                write!(f, "failed permanently: {count} workers were lost while running it")
             }
             FailureCause::DataLost { input } => write!(f, "lost its input {input}: every node that held it is gone"),
             FailureCause::UnknownKind => f.write_str(
@@ -189,7 +189,9 @@ impl fmt::Display for FailureCause {
             }
             FailureCause::Codec { message } => write!(f, "could not be encoded or decoded: {message}"),
             FailureCause::Store { message } => write!(f, "could not store what it needs or returned: {message}"),
-            FailureCause::Raised { message, .. } if self.is_process_ended() => write!(f, "was given up: {message}"),
+            FailureCause::Raised { message, .. } if self.is_process_ended() => {
+                write!(f, "failed permanently: {message}")
+            }
             FailureCause::Raised { message, .. } => write!(f, "raised {message}"),
         }
     }

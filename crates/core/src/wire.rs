@@ -380,7 +380,7 @@ impl fmt::Display for KeptName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KeptName::Job(job) => write!(f, "job {}", job.0),
-            KeptName::DataSet(name) => write!(f, "data set {name}"),
+            KeptName::DataSet(name) => write!(f, "dataset {name}"),
         }
     }
 }

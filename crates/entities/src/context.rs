@@ -170,7 +170,9 @@ impl<E: Durable> Context<E> {
         let node = &self.invocation.entities.node;
         let type_index = node.type_index(T::definition())?;
         if !T::definition().is_durable() || self.invocation.run.persistence().is_none() {
-            return Err(EntityError::Invalid("only durable types send and get posts: register both so".to_owned()));
+            return Err(EntityError::Invalid(
+                "only durable types can send and receive posts: register both types as durable".to_owned(),
+            ));
         }
         node.session.check_mail()?;
         check_length("the key", receiver.key(), KEY_BYTES_MAX)?;

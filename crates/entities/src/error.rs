@@ -37,7 +37,7 @@ pub enum EntityError {
     #[error("the message cannot be delivered: {0}")]
     Message(String),
     /// The program of the entity's node has no handler for the message.
-    #[error("the node of this {entity} does not know the message {message:?}: upgrade its program")]
+    #[error("the node of this {entity} does not know the message {message:?}: upgrade its binary")]
     UnknownMessage { entity: String, message: String },
     /// The message **was applied**, but its answer is too large, or cannot be encoded or decoded.
     #[error("the message was applied, but its answer cannot be delivered: {0}")]
@@ -75,7 +75,7 @@ pub enum EntityError {
     #[error("the handler was cancelled after {timeout:?}")]
     TimedOut { timeout: Duration },
     /// The process has died in the handler. The message of a durable entity is now a [dead letter](crate::DeadLetter).
-    #[error("the message has crashed its process, and is set aside: {0}")]
+    #[error("the message has crashed its process, and is now a dead letter: {0}")]
     Crashed(String),
     /// The handler has [committed](crate::Context::commit) a change, which **was applied**, and has not finished.
     #[error("the handler committed a change, and did not finish: {0}")]

@@ -175,7 +175,7 @@ pub(crate) fn decode_state<E: Durable>(state: StoredState<'_>) -> Result<E, Stri
             E::migrate(state).map_err(|error| format!("`migrate` from version {stored} failed: {error}"))
         }
         std::cmp::Ordering::Greater => {
-            Err(format!("it has version {stored}, and this program knows {current}: start a node of the newer program"))
+            Err(format!("it has version {stored}, and this binary knows {current}: start a node with the newer binary"))
         }
     }
 }

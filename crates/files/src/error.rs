@@ -146,7 +146,7 @@ pub enum FilesError {
         matching: String,
     },
     /// There are fewer workers than requested copies.
-    #[error("there are only {workers} workers for {copies} copies; give --to all")]
+    #[error("there are only {workers} workers for {copies} copies; pass --to all")]
     TooFewWorkers {
         /// The number of workers.
         workers: usize,

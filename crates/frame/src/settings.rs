@@ -68,7 +68,7 @@ impl ExtensionOptions for SessionSettings {
         }
         let parsed = value.to_ascii_lowercase().parse();
         self.wrap_integer_overflow =
-            parsed.map_err(|_| config_datafusion_err!("{name} cannot be {value}: give true or false"))?;
+            parsed.map_err(|_| config_datafusion_err!("{name} cannot be {value}: use true or false"))?;
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 #[derive(Debug, thiserror::Error)]
 pub enum LakeError {
     /// The crate was built without the feature `readers`.
-    #[error("this program cannot read its log: build it with the feature `lake` of `starling`")]
+    #[error("this binary cannot read its log: build it with the feature `lake` of `starling`")]
     NotBuilt,
     /// The table uses an unsupported feature of its format.
     #[error("{0} is not supported: export the rows to Parquet with the engine that wrote them")]
@@ -14,7 +14,7 @@ pub enum LakeError {
     NoSnapshot(String),
     /// The folder of an Iceberg table does not identify its current metadata file, for this reason.
     #[error(
-        "the folder does not identify the current snapshot: {0}; give the catalog's metadata_location in the option \
+        "the folder does not identify the current snapshot: {0}; pass the catalog's metadata_location in the option \
          metadata_file"
     )]
     Ambiguous(String),

@@ -258,7 +258,7 @@ impl DirectoryLink {
         tokio::select! {
             () = reading => tracing::debug!("the link to the directory is closed"),
             () = directory_lease::renew(actors, &outbox), if is_leased => tracing::debug!("the directory is gone"),
-            () = shared.leaders.later_than(term) => tracing::debug!("another node leads"),
+            () = shared.leaders.later_than(term) => tracing::debug!("another node is the leader"),
         }
         {
             let _reports = shared.reports();

@@ -60,7 +60,7 @@ fn diagnose(status: &NodeStatus) -> Option<String> {
         1 => format!("start one of {names} again"),
         missing => format!("start {missing} of {names} again"),
     };
-    Some(format!("nobody can lead the cluster while only {available} of its {all} voters can vote: {remedy}"))
+    Some(format!("no leader can be elected while only {available} of the {all} voters can vote: {remedy}"))
 }
 
 #[cfg(test)]
@@ -98,11 +98,11 @@ mod tests {
     fn missing_voters_are_counted_and_named() {
         let start = |voters: &[&str]| {
             let reason = diagnose(&status(voters, Some("no quorum"))).unwrap();
-            reason.strip_prefix("nobody can lead the cluster while only ").unwrap().to_owned()
+            reason.strip_prefix("no leader can be elected while only ").unwrap().to_owned()
         };
-        assert_eq!(start(&["a", "b-", "c-"]), "1 of its 3 voters can vote: start one of b, c again");
-        assert_eq!(start(&["a", "b-"]), "1 of its 2 voters can vote: start b again");
-        assert_eq!(start(&["a", "b-", "c-", "d-", "e-"]), "1 of its 5 voters can vote: start 2 of b, c, d, e again");
+        assert_eq!(start(&["a", "b-", "c-"]), "1 of the 3 voters can vote: start one of b, c again");
+        assert_eq!(start(&["a", "b-"]), "1 of the 2 voters can vote: start b again");
+        assert_eq!(start(&["a", "b-", "c-", "d-", "e-"]), "1 of the 5 voters can vote: start 2 of b, c, d, e again");
     }
 
     #[test]

@@ -9,9 +9,9 @@ const NO_NOTE: &str = "STARLING_NO_BUILD_NOTE";
 
 const OPTIMIZATION: &str = if cfg!(debug_assertions) { "is not optimized. It " } else { "" };
 
-const LIMITS: &str = "\
-has no SQL, so data frames run as Python tasks. It also lacks traces, and Rust's arrays, file formats and object stores. \
-For the full program, run `pip install \"./python[dask,sql]\"` or `cargo build --release -p node` in the clone.";
+const LIMITS: &str = "has no SQL, so DataFrames run as Python tasks. It also lacks traces, and Rust's arrays, file \
+                      formats and object stores. For the full build, run `pip install \"./python[dask,sql]\"` or \
+                      `cargo build --release -p node` in the clone.";
 
 fn main() -> ExitCode {
     if is_note_due() {

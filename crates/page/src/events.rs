@@ -15,7 +15,9 @@ pub fn between_clusters(old: &ClusterView, new: &ClusterView, at_ms: u64) -> Vec
     if old.leader != new.leader {
         match &new.leader {
             Some(leader) => events.add(Level::Info, format!("{leader} leads, in term {}", new.term)),
-            None => events.add(Level::Error, "nobody leads: tasks wait until the voters elect a leader".to_owned()),
+            None => {
+                events.add(Level::Error, "there is no leader: tasks wait until the voters elect a leader".to_owned())
+            }
         }
     }
     for problem in new.problems.iter().filter(|problem| !old.problems.contains(problem)) {

@@ -16,7 +16,7 @@ pub enum HostError {
     #[error("this node runs no Python: start it with `--python PATH`, where PATH is an interpreter that has starling")]
     NoPython,
     /// The interpreter could not be started.
-    #[error("{} cannot be started: {source}; name an interpreter by --python", .python.display())]
+    #[error("{} cannot be started: {source}; name an interpreter with --python", .python.display())]
     Start {
         /// The interpreter.
         python: PathBuf,

@@ -186,8 +186,8 @@ pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usiz
     drop(in_progress);
     if all_done.recv_timeout(PREPARE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
         tracing::warn!(
-            "a Python process is not ready after {PREPARE_TIMEOUT:?}: each process imports the script and repeats the \
-             calls of client.run, so give a call that only one process can make to client.run_once"
+            "a Python process is not ready after {PREPARE_TIMEOUT:?}: each process imports the script and repeats \
+             the calls of client.run, so use client.run_once for a call that only one process can make"
         );
     }
     // The replacements are no forks, so they are not replaced in turn.

@@ -108,11 +108,12 @@ fn stall_reason(why: &Why) -> Option<String> {
             describe(obstacles, *more)
         )),
         Why::Queued { obstacles, more, .. } if !obstacles.iter().any(is_temporary) => Some(format!(
-            "no worker has room for it ({}): add a worker, or release what fills these",
+            "no worker has capacity for it ({}): add a worker, or release the results that fill the workers",
             describe(obstacles, *more)
         )),
         Why::Kept { tasks_max } => Some(format!(
-            "the scheduler has its limit of {tasks_max} tasks: release futures, or start it with a larger --tasks-max"
+            "the scheduler has reached its limit of {tasks_max} tasks: release futures, or start it with a larger \
+             --tasks-max"
         )),
         Why::Waiting { .. } => Some(
             "it is a scattered value that no worker has taken: check `workers` of the scatter, and that its client \

@@ -181,7 +181,7 @@ impl<R: Read> BackupReader<R> {
 fn read_bytes(file: &mut impl Read, length: usize) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
     if file.take(length as u64).read_to_end(&mut bytes)? < length {
-        return Err(ReadError::Invalid("it ends too early"));
+        return Err(ReadError::Invalid("it is truncated"));
     }
     Ok(bytes)
 }

@@ -10,7 +10,8 @@ use thiserror::Error;
 pub enum QuorumError {
     /// Another process uses the directory.
     #[error(
-        "the data directory {place} is in use by another process: stop that, or start this one with another --data-dir"
+        "the data directory {place} is in use by another process: stop that process, or start this node with another \
+         --data-dir"
     )]
     InUse {
         /// The directory.
@@ -60,13 +61,13 @@ pub enum QuorumError {
 pub enum ProposeError {
     /// Another node leads, or none does. The entry was not added. If this node was deposed after it had sent the entry,
     /// the entry may still be added.
-    #[error("this node does not lead the quorum")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<NodeId>,
     },
     /// The entry is larger than [`ENTRY_BYTES_MAX`](starling_core::ledger::ENTRY_BYTES_MAX). It was not added.
-    #[error("the entry has {bytes} bytes, more than the ledger accepts")]
+    #[error("the entry has {bytes} bytes, more than the limit for replicated metadata")]
     TooLarge {
         /// Its encoded size.
         bytes: usize,

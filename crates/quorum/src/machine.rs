@@ -52,7 +52,7 @@ impl AppliedLedger {
             return Ok(());
         }
         let storage = table.map(Table::storage).ok_or(QuorumError::Config(
-            "the data directory has the state of entities: build this program with the feature `entities`",
+            "the data directory has the state of entities: build this binary with the feature `entities`",
         ))?;
         let place = storage.display_path();
         let index = storage.index().map_err(|source| match source.kind() {

@@ -129,8 +129,8 @@ impl QuorumRpc {
         let text = match refusal {
             QuorumRefusal::OtherCluster => return self.note_stranger(peer),
             QuorumRefusal::Malformed if let Some(protocol) = self.store.hard_state().log_protocol() => format!(
-                "node {peer} cannot read the ledger, which needs protocol {protocol}: upgrade it; until then it \
-                 neither votes nor leads"
+                "node {peer} cannot read the replicated metadata, which needs protocol {protocol}: upgrade it; until \
+                 then it neither votes nor leads"
             ),
             QuorumRefusal::Malformed => {
                 format!("node {peer} does not understand this node: run the same version on both")

@@ -65,7 +65,7 @@ pub fn found_anew(
         return Err(QuorumError::Config("the data directory has no state of a cluster"));
     };
     if ledger.has_table() && table.is_none() {
-        return Err(QuorumError::Config("the cluster has entities: build this program with the feature `entities`"));
+        return Err(QuorumError::Config("the cluster has entities: build this binary with the feature `entities`"));
     }
 
     let hard_state = store.hard_state();

@@ -27,10 +27,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 #[non_exhaustive]
 pub enum ReleaseError {
     /// This node does not lead, or has just stepped down. Ask the next leader.
-    #[error("this node does not lead the quorum")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// Nothing was changed.
-    #[error("no other node that may lead is up and has the cluster's state")]
+    #[error("no other leader-eligible node is up and has the cluster's state")]
     NoSuccessor,
     /// Nothing was changed.
     #[error("no other node can take its vote, and a cluster with entities keeps its number of voters")]

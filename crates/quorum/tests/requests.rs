@@ -120,7 +120,7 @@ async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
     net.node(1).propose(LedgerEntry::FireAndForgetFinished(JobId(1), vec![0])).await.unwrap();
     let problem = net.wait_for_view(1, |view| view.problem.is_some()).await.problem.unwrap();
     assert!(
-        problem.starts_with(&format!("node {} cannot read the ledger, which needs protocol 11", id(3))),
+        problem.starts_with(&format!("node {} cannot read the replicated metadata, which needs protocol 11", id(3))),
         "{problem}"
     );
     net.start(4, Box::new(MemoryDisk::new())).await.unwrap();

@@ -74,7 +74,7 @@ async fn nodes_without_a_storage_never_vote_and_writes_of_another_term_have_no_e
 
     leader.shutdown().await;
     let error = net.start(1, Box::new(disk)).await.err().unwrap();
-    assert!(error.to_string().contains("build this program with the feature `entities`"), "{error}");
+    assert!(error.to_string().contains("build this binary with the feature `entities`"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

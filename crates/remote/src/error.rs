@@ -100,7 +100,9 @@ pub enum RemoteError {
     },
     /// The cluster no longer restarts the spawned actor of this name. `restore_actor` starts it from its last
     /// snapshot. `stop_actor` deletes that snapshot, so that a new actor can be spawned.
-    #[error("the actor {name} was given up: {problem}; `restore_actor` starts it again, and `stop_actor` discards it")]
+    #[error(
+        "the actor {name} failed permanently: {problem}; `restore_actor` starts it again, and `stop_actor` discards it"
+    )]
     GivenUp {
         /// The name.
         name: String,
@@ -209,7 +211,7 @@ pub enum RegisterError {
     BadName(usize),
     /// The actor accepts no message from other nodes.
     #[error(
-        "{0} takes no message from other nodes: list it on its messages, `#[derive(RemoteMessage)] #[remote({0})]`"
+        "{0} accepts no messages from other nodes: list it on its messages, `#[derive(RemoteMessage)] #[remote({0})]`"
     )]
     TakesNothing(&'static str),
     /// The actor has already ended.

@@ -72,7 +72,7 @@ fn a_detached_job_outlives_its_client_and_its_scheduler_and_any_node_gives_its_r
 
     let unfinished = run_cli(&processes, &worker_addr, &["result", &long]);
     assert_eq!((text(&unfinished.stdout), unfinished.status.code()), ("", Some(1)));
-    let expected = format!("job {long} has 0 of its 1 results: give --wait");
+    let expected = format!("job {long} has 0 of its 1 results: pass --wait");
     assert!(text(&unfinished.stderr).contains(&expected), "{}", text(&unfinished.stderr));
 
     processes.scheduler.kill().unwrap();
@@ -192,7 +192,7 @@ fn any_node_reports_the_cluster_status_and_a_missing_leader() {
         last = text(&status.stdout).to_owned();
         status.status.code() == Some(1)
     });
-    assert!(last.starts_with("nobody leads; the last term is "), "{last}");
+    assert!(last.starts_with("there is no leader; the last term is "), "{last}");
     let unreachable_status = run_cli(&processes, &processes.addr, &["status"]);
     assert_eq!((text(&unreachable_status.stdout), unreachable_status.status.code()), ("", Some(1)));
 }
@@ -225,6 +225,6 @@ fn any_node_lists_detached_jobs_even_without_a_leader() {
     eventually(|| {
         let combined = run_cli(&processes, &worker_addr, &["data"]);
         assert!(text(&combined.stderr).contains(&title), "{}", text(&combined.stderr));
-        text(&combined.stderr).contains("files are not listed while nobody leads")
+        text(&combined.stderr).contains("files are not listed while there is no leader")
     });
 }

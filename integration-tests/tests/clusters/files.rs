@@ -235,7 +235,7 @@ async fn files_are_put_listed_and_fetched() {
     let text = put(&["--to", "one"]);
     assert_eq!(text, format!("{remote_path} (10000000 bytes): copied to one\n"));
     let text = put(&["--to", "2"]);
-    assert!(text.contains("copied to three; there already on one"), "{text}");
+    assert!(text.contains("copied to three; already present on one"), "{text}");
     assert!(!disks.worker_path("two", "posts.csv").exists());
     let listed = disks.stdout_of(local_dir.path(), &["data", &disks.path("*.csv")]);
     assert!(listed.contains(&format!("{remote_path}        10000000  on all but two\n")), "{listed}");
@@ -271,7 +271,7 @@ async fn files_are_put_listed_and_fetched() {
     assert_eq!(fs::read_dir(download_dir.path()).unwrap().count(), 1);
 
     let text = put(&["--to", "all", "--force"]);
-    assert!(text.contains("copied to two; there already on "), "{text}");
+    assert!(text.contains("copied to two; already present on "), "{text}");
     assert_eq!(fs::read(disks.worker_path("two", "posts.csv")).unwrap(), bytes);
 }
 

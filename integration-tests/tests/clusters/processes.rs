@@ -220,7 +220,7 @@ async fn a_task_that_keeps_losing_its_workers_fails_with_its_name() {
     }
     let ClientError::Failed(failure) = endless.result().await.unwrap_err() else { panic!("unexpected error") };
     assert_eq!(failure.name, "starling_integration_tests::tasks::noted");
-    assert!(failure.to_string().contains("workers were lost while they ran it"), "{failure}");
+    assert!(failure.to_string().contains("workers were lost while running it"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

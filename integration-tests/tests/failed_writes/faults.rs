@@ -251,9 +251,9 @@ impl Versions {
 /// Asserts that an error counts the new files in a directory, and names the first.
 pub(crate) fn assert_counted(error: &str, directory: &str, names: &[&String]) {
     let expected = match names {
-        [] => return assert!(!error.contains("taken back"), "{error}"),
-        [name] => format!("1 new file could not be taken back ({directory}/{name})"),
-        [first, ..] => format!("{} new files could not be taken back (the first is {directory}/{first})", names.len()),
+        [] => return assert!(!error.contains("could not be removed ("), "{error}"),
+        [name] => format!("1 new file could not be removed ({directory}/{name})"),
+        [first, ..] => format!("{} new files could not be removed (the first is {directory}/{first})", names.len()),
     };
     assert!(error.contains(&expected), "expected: {expected}\nfound: {error}");
 }

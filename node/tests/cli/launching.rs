@@ -64,7 +64,7 @@ fn a_worker_waits_for_its_scheduler_until_the_death_timeout() {
         |timeout| node(home.path(), &["--join", &addr, "--insecure", "--no-listen", "--death-timeout", timeout]);
     let long_timeout = NodeProcess::start(worker("10min"));
     let mut short_timeout = NodeProcess::start(worker("1s"));
-    short_timeout.wait_for_line("error: nobody listens");
+    short_timeout.wait_for_line("error: no node is listening");
     assert_ne!(short_timeout.exit_code(), Some(0));
     let _scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--insecure", "--listen", &addr]));
     long_timeout.wait_for_line("is ready");

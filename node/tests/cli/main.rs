@@ -134,7 +134,7 @@ fn the_first_scheduler_creates_a_secret_that_a_worker_joins_with_and_both_exit_c
     use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let mut scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    scheduler.wait_for_line("made a secret for this cluster in");
+    scheduler.wait_for_line("created a secret for this cluster in");
     let copy = scheduler.wait_for_line("ssh USER@MACHINE");
     let secret = home.path().join(".config/starling/secret");
     assert!(copy.contains(secret.to_str().unwrap()), "{copy}");
@@ -190,7 +190,7 @@ fn an_unreachable_address_is_named_in_the_error() {
     let home = tempfile::tempdir().unwrap();
     let free_port = starling_testing::reserve_port();
     let error = error_of(run(home.path(), &["--insecure", "--join", &format!("127.0.0.1:{free_port}")]), 1);
-    assert!(error.contains(&free_port.to_string()) && error.contains("nobody listens"), "{error}");
+    assert!(error.contains(&free_port.to_string()) && error.contains("no node is listening"), "{error}");
 }
 
 #[test]

@@ -99,7 +99,7 @@ def test_the_next_job_runs_the_current_code_and_a_restart_says_what_it_restores(
         assert (rate(client), list(client.list_datasets())) == (1, ["prices"])
     [output] = [line for line in jobs.log.read_text().splitlines() if line.startswith("resumed the cluster in ")]
     assert "tariff.py" in output
-    assert 'data sets ("prices")' in output
+    assert 'datasets ("prices")' in output
 
 
 @pytest.mark.parametrize("next_file", ["first.json", "second.json"])

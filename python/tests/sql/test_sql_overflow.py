@@ -135,7 +135,7 @@ def test_checked_arithmetic_runs_on_workers_and_only_where_it_may_overflow(clien
 
 
 def test_the_setting_takes_only_booleans(client: Client) -> None:
-    with pytest.raises(StarlingError, match="give true or false"):
+    with pytest.raises(StarlingError, match="use true or false"):
         client.sql(f"SET {SETTING} = 'sometimes'").to_arrow()
     assert client.sql(f"SHOW {SETTING}").to_arrow()["value"].to_pylist() == ["false"]
 

@@ -21,7 +21,7 @@ pub enum MeshError {
         why: String,
     },
     /// The host name does not resolve.
-    #[error("the host {host} is not known ({why}): check the spelling or give its IP address")]
+    #[error("the host {host} is not known ({why}): check the spelling or use its IP address")]
     UnknownHost {
         /// The name.
         host: String,
@@ -43,7 +43,7 @@ pub enum MeshError {
         source: io::Error,
     },
     /// The connection was refused: nothing listens on that port.
-    #[error("nobody listens on {addr}: start the node there first, or check the address and port")]
+    #[error("no node is listening on {addr}: start the node there first, or check the address and port")]
     NobodyListens {
         /// The address.
         addr: Multiaddr,
@@ -58,8 +58,8 @@ pub enum MeshError {
     },
     /// A program listens there that does not speak the mesh's protocol.
     #[error(
-        "the program on {addr} does not answer as a starling node ({why}): check the address and port; a node that many \
-         join at once may also hang up, then try again"
+        "the program on {addr} does not answer as a starling node ({why}): check the address and port; a node may \
+         also close connections while many others are joining, so try again"
     )]
     NotStarling {
         /// The address.
@@ -74,7 +74,7 @@ pub enum MeshError {
         addr: Multiaddr,
     },
     /// The address is this node's own.
-    #[error("{addr} is this node itself: give the address of another one")]
+    #[error("{addr} is this node itself: use the address of another node")]
     Itself {
         /// The address.
         addr: Multiaddr,
@@ -219,7 +219,7 @@ pub enum MeshError {
         max: u64,
     },
     /// The node's own keypair is not an ed25519 one.
-    #[error("the node's key is not an ed25519 key: give another one, or omit it to generate one")]
+    #[error("the node's key is not an ed25519 key: pass another key, or omit the key to generate one")]
     KeyType,
     /// The transport could not be set up.
     #[error("the transport cannot be set up: {0}")]

@@ -47,7 +47,7 @@ impl HttpHint {
     fn response(&self, is_head: bool) -> String {
         let dashboard = match self.dashboard_port.get() {
             Some(port) => format!("This node serves the dashboard on port {port}."),
-            None => "Nodes that may lead serve the dashboard, by default on port 8787.".to_owned(),
+            None => "Leader-eligible nodes serve the dashboard, by default on port 8787.".to_owned(),
         };
         let body = format!("This is the cluster port of a Starling node, and does not serve HTTP. {dashboard}\n");
         format!(

@@ -93,7 +93,7 @@ enum TaskActivity {
 /// Samples the tasks on these threads, except those of the `foreign` kinds.
 fn sample_threads(threads: &TaskThreads, foreign: &[KindId], duration: Duration) -> Vec<ProfileStack> {
     let mut sampler =
-        if symbols::has_symbols() { StackSampler::start() } else { Err("the program has no symbols".to_owned()) };
+        if symbols::has_symbols() { StackSampler::start() } else { Err("the binary has no symbols".to_owned()) };
     let mut counts: HashMap<(KindId, TaskActivity), u64> = HashMap::new();
     let mut next = Instant::now();
     let deadline = next + duration;

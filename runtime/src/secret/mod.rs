@@ -87,8 +87,8 @@ pub enum SecretError {
     },
     /// The machine has a secret that this user may not read, and the user has none.
     #[error(
-        "no cluster secret was found but that of this machine, {path}, which only root and its group may read: join the \
-         group (`sudo usermod -aG starling $USER`, then log in again), or give --secret-file FILE"
+        "no cluster secret was found but that of this machine, {path}, which only root and its group may read: join \
+         the group (`sudo usermod -aG starling $USER`, then log in again), or pass --secret-file FILE"
     )]
     NotAllowed {
         /// The machine's secret.
@@ -119,7 +119,8 @@ pub enum SecretError {
     },
     /// The string has the prefix of a generated secret, but is truncated or malformed.
     #[error(
-        "the secret in {from} is cut short or mistyped: copy the whole line from the scheduler's ~/.config/starling/secret"
+        "the secret in {from} is truncated or mistyped: copy the whole line from the scheduler's \
+         ~/.config/starling/secret"
     )]
     Damaged {
         /// Where the secret came from.
@@ -153,7 +154,7 @@ pub enum SecretError {
         path: Option<PathBuf>,
     },
     /// Neither `XDG_CONFIG_HOME` nor `HOME` is set, so there is no default path.
-    #[error("there is no default path for the secret as HOME is not set: give --secret-file PATH")]
+    #[error("there is no default path for the secret as HOME is not set: pass --secret-file PATH")]
     NoHome,
 }
 

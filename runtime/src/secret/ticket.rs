@@ -85,7 +85,7 @@ pub(crate) struct Lineage(pub(crate) [u8; 4]);
 pub enum TicketError {
     /// The ticket is truncated or corrupt.
     #[error(
-        "the ticket is cut short or mistyped: copy the whole line that `{command} ticket` has printed",
+        "the ticket is truncated or mistyped: copy the whole line that `{command} ticket` has printed",
         command = command_name()
     )]
     Damaged,
@@ -112,8 +112,8 @@ pub enum TicketError {
     BadAddresses,
     /// The ticket cannot be bound to the cluster, whose id is not known.
     #[error(
-        "the cluster is not bootstrapped yet, or none of its voters answers: try again, or pass --address for a ticket \
-         that opens every cluster with this secret"
+        "the cluster is not bootstrapped yet, or none of its voters answers: try again, or pass --address for a \
+         ticket that is valid for every cluster with this secret"
     )]
     NoClusterYet,
 }

@@ -61,7 +61,7 @@ impl Default for MemoryConfig {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MemoryConfigError {
     /// The value of a threshold is not a fraction from 0 to 1.
-    #[error("--memory-{name} {value} is not a fraction of the memory limit: give a number from 0 to 1, such as 0.6")]
+    #[error("--memory-{name} {value} is not a fraction of the memory limit: use a number from 0 to 1, such as 0.6")]
     NoFraction {
         /// The threshold.
         name: &'static str,

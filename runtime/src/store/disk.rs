@@ -124,8 +124,8 @@ impl SpillDirectory {
         if is_in_memory(&directory_path) {
             tracing::warn!(
                 directory = %directory_path.display(),
-                "values are spilled to a file system that is in memory, which frees nothing: give a --spill-directory on \
-                 a disk"
+                "values are spilled to a file system that is in memory, which frees nothing: pass a \
+                 --spill-directory on a disk"
             );
         }
         Ok(Arc::new(SpillDirectory {

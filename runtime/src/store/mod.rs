@@ -135,7 +135,7 @@ pub enum StoreError {
     /// The value does not fit, and cannot be written to disk. Nothing of it is left there.
     #[error(
         "a value of {nbytes} bytes does not fit: the worker uses {held} of {limit} bytes of memory, and spilling to \
-         {} failed: {source}; give a --spill-directory with more space, a larger --spill-limit, or a larger \
+         {} failed: {source}; pass a --spill-directory with more space, a larger --spill-limit, or a larger \
          --memory-limit",
         .directory.display()
     )]
@@ -163,8 +163,8 @@ pub enum StoreError {
         source: Arc<io::Error>,
     },
     /// The value was spilled, and its bytes have changed since. Compute it again.
-    #[error("the spilled output of task {task} in {} is damaged: its checksum does not match; check the disk, or give \
-             another --spill-directory", .path.display())]
+    #[error("the spilled output of task {task} in {} is damaged: its checksum does not match; check the disk, or \
+             pass another --spill-directory", .path.display())]
     Damaged {
         /// The task whose output it is.
         task: TaskId,
@@ -197,8 +197,8 @@ pub enum StoreStartError {
     Config(#[from] MemoryConfigError),
     /// The directory for spilled values cannot be made.
     #[error(
-        "no directory for spilled values can be made in {}: {source}; give another --spill-directory, or --spill-limit \
-         0 to spill nothing",
+        "no directory for spilled values can be made in {}: {source}; pass another --spill-directory, or \
+         --spill-limit 0 to spill nothing",
         .parent.display()
     )]
     Directory {
@@ -264,7 +264,7 @@ impl Store {
                 let parent = default_parent();
                 let disk = SpillDirectory::create(&parent, limit.unwrap_or(u64::MAX), &segments).inspect_err(|error| {
                     let directory = parent.display();
-                    tracing::warn!(%directory, %error, "nothing can be spilled there: give a --spill-directory");
+                    tracing::warn!(%directory, %error, "nothing can be spilled there: pass a --spill-directory");
                 });
                 disk.ok()
             }

@@ -82,7 +82,8 @@ impl ScratchFile {
         let mut bytes = vec![0; block.length];
         self.file.read_exact_at(&mut bytes, block.offset)?;
         if crc32fast::hash(&bytes) != block.checksum {
-            let message = "the spilled data is damaged: its checksum does not match; check the disk, or give another --spill-directory";
+            let message = "the spilled data is damaged: its checksum does not match; check the disk, or pass another \
+                 --spill-directory";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         Ok(bytes)

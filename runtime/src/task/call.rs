@@ -313,7 +313,7 @@ impl UntypedCall {
             Ok(0) => self.record_error("a timeout of 0 would let nothing run: leave it out for no limit".to_owned()),
             Ok(timeout_ms) => self.options.timeout_ms = timeout_ms,
             Err(_) => self.record_error(format!(
-                "a timeout of {} s is too long: give at most {} s, or leave it out for no limit",
+                "a timeout of {} s is too long: use at most {} s, or leave it out for no limit",
                 timeout.as_secs(),
                 u32::MAX / 1000
             )),
@@ -331,7 +331,7 @@ impl UntypedCall {
 
     fn set_replicas(&mut self, replicas: u8) {
         if replicas == 0 {
-            self.record_error("an output with 0 replicas would be lost: give at least 1".to_owned());
+            self.record_error("an output with 0 replicas would be lost: use at least 1".to_owned());
         }
         self.options.replicas = replicas;
     }
@@ -340,7 +340,7 @@ impl UntypedCall {
         match (validate_name("resource", &name), amount_of(amount)) {
             (Some(problem), _) => self.record_error(problem),
             (None, None) => self.record_error(format!(
-                "{amount} is not a valid amount of {name}: give a number above 0 with at most three decimals"
+                "{amount} is not a valid amount of {name}: use a number above 0 with at most three decimals"
             )),
             (None, Some(amount)) => {
                 self.requirements().resources.insert(name, amount);
@@ -411,7 +411,7 @@ fn validate_name(what: &str, name: &str) -> Option<String> {
         return Some(format!("a {what} was given without a name"));
     }
     (name.len() > NAME_BYTES_MAX)
-        .then(|| format!("the name of a {what} has {} bytes: give it at most {NAME_BYTES_MAX}", name.len()))
+        .then(|| format!("the name of a {what} has {} bytes: use at most {NAME_BYTES_MAX}", name.len()))
 }
 
 /// An amount in whole thousandths; `None` if it is not positive, not finite, too large or finer than that.

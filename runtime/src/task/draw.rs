@@ -23,7 +23,7 @@ const TITLE_CHARS_MAX: usize = 60;
 #[derive(Debug, thiserror::Error)]
 pub enum DrawError {
     /// The file's extension names no known format.
-    #[error("{} has no known extension: give .svg, or .dot for Graphviz", .0.display())]
+    #[error("{} has no known extension: use .svg, or .dot for Graphviz", .0.display())]
     UnknownFormat(PathBuf),
     /// The graph is too large for the built-in layout.
     #[error(
@@ -43,7 +43,7 @@ pub enum DrawError {
     #[error("the graph could not be laid out: write a .dot file, and draw it with Graphviz")]
     Layout,
     /// This program was built without the feature `visualize`.
-    #[error("this program was built without the feature `visualize`: write a .dot file, or build it with the feature")]
+    #[error("this binary was built without the feature `visualize`: write a .dot file, or build it with the feature")]
     NotBuilt,
     /// A call of the graph is invalid.
     #[error(transparent)]

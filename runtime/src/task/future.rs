@@ -91,7 +91,7 @@ pub enum ClientError {
     #[error("there is no detached job {}", .0.0)]
     NoSuchJob(JobId),
     /// No data set has this name: it was never published, or was unpublished.
-    #[error("there is no data set {0}")]
+    #[error("there is no dataset {0}")]
     NoSuchDataSet(String),
     /// The tasks do not form a graph. Nothing was submitted.
     #[error(transparent)]
@@ -103,7 +103,7 @@ pub enum ClientError {
     #[error("the argument names the task {0} of a graph: add the call to the graph")]
     KeyOutsideGraph(String),
     /// A call of a detached job takes a delayed call. Nothing was submitted.
-    #[error("the argument is the delayed call of {0}: put both into a graph, by `Graph::add`, and detach that")]
+    #[error("the argument is the delayed call of {0}: put both into a graph, with `Graph::add`, and detach that")]
     DelayedOutsideGraph(String),
     /// No worker accepted a scattered value.
     #[error("no worker took the value: {0}")]
@@ -244,7 +244,7 @@ impl Drop for FutureInner {
 /// ```
 ///
 /// `cluster.fire_and_forget(cluster.submit(call))` lets it run to its end.
-#[must_use = "dropping it cancels the task: hold it, or give it to `Cluster::fire_and_forget`"]
+#[must_use = "dropping it cancels the task: hold it, or pass it to `Cluster::fire_and_forget`"]
 pub struct Future<T> {
     pub(super) inner: Arc<FutureInner>,
     result: PhantomData<fn() -> T>,

@@ -81,7 +81,7 @@ pub enum JsonResultError {
 #[derive(Debug, thiserror::Error)]
 pub enum JsonCallError {
     /// The program has no task of this name, nor one whose path ends in it.
-    #[error("this program has no task {name}: {}", format_suggestion(.known))]
+    #[error("this binary has no task {name}: {}", format_suggestion(.known))]
     NoSuchTask {
         /// The name.
         name: String,
@@ -90,7 +90,7 @@ pub enum JsonCallError {
         known: Vec<&'static str>,
     },
     /// Several tasks have paths that end in this name.
-    #[error("{name} may be any of {}: give more of its path", format_names(.matching))]
+    #[error("{name} may be any of {}: use a longer part of its path", format_names(.matching))]
     AmbiguousTask {
         /// The name.
         name: String,

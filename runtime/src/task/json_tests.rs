@@ -181,17 +181,19 @@ fn a_task_is_found_by_an_unambiguous_path_suffix() {
     assert_eq!(Call::from_json("tests::halved", "[1]").unwrap().def().name, format!("{MODULE_PREFIX}halved"));
     assert_eq!(
         call_error("nothing", "[]"),
-        format!("nothing may be any of {MODULE_PREFIX}nothing, {MODULE_PREFIX}other::nothing: give more of its path")
+        format!(
+            "nothing may be any of {MODULE_PREFIX}nothing, {MODULE_PREFIX}other::nothing: use a longer part of its path"
+        )
     );
     assert!(Call::from_json("other::nothing", "[]").is_ok());
     // Only whole segments count.
     assert_eq!(
         call_error("alved", "[1]"),
-        format!("this program has no task alved: did you mean {MODULE_PREFIX}halved?")
+        format!("this binary has no task alved: did you mean {MODULE_PREFIX}halved?")
     );
     assert_eq!(
         call_error("haled", "[1]"),
-        format!("this program has no task haled: did you mean {MODULE_PREFIX}halved?")
+        format!("this binary has no task haled: did you mean {MODULE_PREFIX}halved?")
     );
     let all = call_error("something-else", "[]");
     assert!(all.contains(&format!("did you mean {MODULE_PREFIX}buffer_of, ")) && !all.contains("internal"), "{all}");

@@ -137,7 +137,7 @@ pub(super) fn append_element<T: Data>(
     }
     head.truncate(start);
     written.map_err(|source| CodecError::Encode { type_name, source })?;
-    Err(CodecError::NoEncoding { type_name, source: Refused("postcard does not carry it as it is".to_owned()) })
+    Err(CodecError::NoEncoding { type_name, source: Refused("postcard cannot encode it without loss".to_owned()) })
 }
 
 /// Puts together the encoding of a list, from values of one type that is known only at run time.
@@ -203,7 +203,7 @@ pub(super) fn cause_of(error: DecodeError, type_name: &str) -> postcard::Error {
         DecodeError::Postcard(error) => error,
         DecodeError::Conflict(_) => CONFLICT,
         DecodeError::ByName(reason) => {
-            tracing::warn!(type_name, ?reason, "a value that is encoded by name cannot be decoded");
+            tracing::warn!(type_name, ?reason, "a value in the self-describing encoding cannot be decoded");
             NAMES_DIFFER
         }
     }

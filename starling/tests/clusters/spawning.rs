@@ -224,7 +224,7 @@ async fn a_spawned_actor_is_placed_on_a_node_and_found_by_name() {
     let expired = with_timeout(counter.send(Add(1)).deadline(Duration::from_millis(300))).await.unwrap_err();
     assert!(matches!(expired, RemoteError::NotHeld { .. } | RemoteError::Deadline { .. }), "{expired}");
     let refused = with_timeout(cluster.stop_actor("hits")).await.unwrap_err();
-    assert_eq!(refused, ActorsError::Refused("no actor of the name hits is spawned".to_owned()));
+    assert_eq!(refused, ActorsError::Refused("no actor named hits is spawned".to_owned()));
     cluster.shutdown().await;
 }
 

@@ -99,7 +99,7 @@ impl LeaderParts {
 
     #[cfg(not(feature = "entities"))]
     fn open_on_earlier_leader(_: &Mesh) -> impl Future<Output = Result<LeaderParts, BackupError>> + use<> {
-        let problem = "the leader runs an earlier release, which only a program with the feature `entities` can back \
+        let problem = "the leader runs an earlier release, which only a binary with the feature `entities` can back \
                        up: upgrade the voters first";
         std::future::ready(Err(BackupError::Unavailable(problem.to_owned())))
     }

@@ -91,7 +91,7 @@ fn unpack(
     while let Some(part) = reader.next_part().map_err(read_error)? {
         match part {
             BackupPart::Rows(rows) => {
-                let problem = "it has entities, and this program was built without the feature `entities`";
+                let problem = "it has entities, and this binary was built without the feature `entities`";
                 table.as_ref().ok_or_else(|| invalid(problem))?.write(0, &rows).map_err(file_error(partial))?;
             }
             BackupPart::Snapshot(bytes) => match restore_snapshot(&snapshots, &bytes) {

@@ -113,7 +113,7 @@ impl NodeHandle {
                 let backlog_text = self.entity_backlog_metrics().await;
                 Ok([entity_metrics(&overview, &status), backlog_text, self.own_entity_metrics()].concat())
             }
-            Ok(Ok(None)) => Err(unavailable("the leader serves none yet")),
+            Ok(Ok(None)) => Err(unavailable("the leader does not serve entities yet")),
             Ok(Err(error)) => Err(unavailable(&error.to_string())),
             Err(_) => Err(unavailable("the leader does not answer")),
         }

@@ -87,7 +87,7 @@ impl SnapshotClient {
     }
 
     pub(super) async fn ask_leader(&self, request: SnapshotRequest) -> Result<SnapshotResponse, RequestError> {
-        let (_, leader) = self.leaders.known().ok_or_else(|| RequestError("nobody leads".to_owned()))?;
+        let (_, leader) = self.leaders.known().ok_or_else(|| RequestError("there is no leader".to_owned()))?;
         self.links.ask(leader, request).await
     }
 

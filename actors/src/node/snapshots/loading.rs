@@ -215,7 +215,8 @@ impl Search {
                 .to_owned(),
         };
         let has_fallback = self.replicas.iter().any(|(_, replica)| replica.record.is_ok());
-        let restore = format!(", or accept the snapshot that is left with `{} actors --restore NAME`", command_name());
+        let restore =
+            format!(", or accept the latest remaining snapshot with `{} actors --restore NAME`", command_name());
         let restore = if has_fallback { &restore } else { "" };
         format!("{problem}{restore}; to discard the state, call `stop_actor` and spawn the actor again")
     }

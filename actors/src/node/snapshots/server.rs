@@ -84,7 +84,7 @@ impl SnapshotServer {
                 self.check_record(&name, &record).await?;
                 self.store.store(peer, &name, record).await?;
                 // The host checks that it counts a majority of the right voters.
-                let (member, _) = self.voter.as_ref().ok_or("it is no voter")?;
+                let (member, _) = self.voter.as_ref().ok_or("it is not a voter")?;
                 Ok(SnapshotResponse::Voters(member.quorum.view().borrow().voters.clone()))
             }
             SnapshotRequest::Load { name, spec } => Ok(SnapshotResponse::Replicas(self.store.load(&name, spec).await)),
@@ -116,7 +116,7 @@ impl SnapshotServer {
 
     /// Fails unless the record is within the limits and its actor is in the ledger, which bounds the disk space.
     async fn check_record(&self, name: &str, record: &SnapshotRecord) -> Result<(), String> {
-        let (member, _) = self.voter.as_ref().ok_or("it is no voter")?;
+        let (member, _) = self.voter.as_ref().ok_or("it is not a voter")?;
         // The data directory may belong to another node by now.
         if self.client.mesh.is_closed() {
             return Err("it has stopped".to_owned());
@@ -131,12 +131,12 @@ impl SnapshotServer {
         let catch_up = async { while !is_spawned() && applied.changed().await.is_ok() {} };
         // The outcome is checked below.
         let _ = timeout(LEDGER_TIMEOUT, catch_up).await;
-        if is_spawned() { Ok(()) } else { Err("the actor is not in its ledger".to_owned()) }
+        if is_spawned() { Ok(()) } else { Err("the actor is not in its replicated metadata".to_owned()) }
     }
 
     /// This node's term as the leader, and whether the actor of this name is starting for the first time.
     async fn ask_directory(&self, name: String) -> Result<(LeaderTerm, bool), String> {
-        const NOT_LEADER: &str = "it does not lead";
+        const NOT_LEADER: &str = "it is not the leader";
         let (_, directory) = self.voter.as_ref().ok_or(NOT_LEADER)?;
         let (reply, answer) = oneshot::channel();
         directory.extend_when_free([DirectoryInput::DescribeStart { name, reply }]).await;

@@ -75,14 +75,14 @@ impl SnapshotStore {
             let received = stored.received.as_ref().map(|(record, _)| record.version);
             let latest = received.max(stored.file);
             if latest.is_some_and(|latest| latest.incarnation > version.incarnation) {
-                return Err("it has one from a later start of the actor".to_owned());
+                return Err("it has a snapshot from a later start of the actor".to_owned());
             }
             if stored.is_deleted {
                 return Err("the actor was stopped".to_owned());
             }
             if Some(version) < latest {
                 let is_synced = folder.is_none() || stored.file >= Some(version);
-                return if is_synced { Ok(()) } else { Err("a later one could not be written".to_owned()) };
+                return if is_synced { Ok(()) } else { Err("a later snapshot could not be written".to_owned()) };
             }
             stored.received = Some((SnapshotRecord { state: None, ..record.clone() }, record.state.is_some()));
             stored.is_accepted = false;

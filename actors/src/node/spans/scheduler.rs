@@ -78,7 +78,7 @@ impl SchedulerSpans {
             Input::WorkerJoined { worker, info, .. } => drop(self.workers.insert(*worker, info.name.clone())),
             Input::WorkerLost { worker, .. } => self.fail_attempts_of(now, *worker),
             Input::FromWorker { message: WorkerMessage::ProcessEnded { task, attempt, message, .. }, .. } => {
-                self.end(now, *task, *attempt, AttemptOutcome::Failed(format!("was given up: {message}")));
+                self.end(now, *task, *attempt, AttemptOutcome::Failed(format!("failed permanently: {message}")));
             }
             Input::FromClient { message: ClientMessage::Base(message), .. } => match message {
                 FromClient::OpenJob { name, .. } => self.pending_job_name = Some(name.clone()),

@@ -20,7 +20,8 @@ impl SnapshotWriter {
     /// Takes a snapshot of an actor of type `A`, which covers the outcomes of its handlers up to the number `answers`.
     /// Returns its size in bytes, or the reason why it cannot be stored.
     pub(super) fn take<A: Snapshot>(&mut self, actor: &dyn Any, answers: u64) -> Result<usize, String> {
-        let actor = actor.downcast_ref::<A>().ok_or_else(|| format!("the actor is no {}", type_name::<A>()))?;
+        let actor =
+            actor.downcast_ref::<A>().ok_or_else(|| format!("the actor is not of type {}", type_name::<A>()))?;
         let flush = *self.flush_requests.borrow();
         let encoded = self.codec.encode(&actor.snapshot());
         let state = encoded.map_err(|error| format!("{} cannot be encoded: {error}", type_name::<A::State>()))?;

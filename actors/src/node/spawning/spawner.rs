@@ -32,7 +32,7 @@ const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a draining actor checks whether it has been stopped for good meanwhile.
 const FINAL_STOP_INTERVAL: Duration = Duration::from_millis(50);
 /// The end of the message about a state that the program has rejected.
-const RESTORE_REMEDY: &str = "; start a node whose program can restore it, or to discard the state, call `stop_actor` \
+const RESTORE_REMEDY: &str = "; start a node whose binary can restore it, or to discard the state, call `stop_actor` \
                               and spawn the actor again";
 
 /// Runs spawned actors on this node.
@@ -218,7 +218,7 @@ impl Spawner {
         let SpawnRequest { actors, directory, spec, incarnation, stop, .. } = request;
         let (name, incarnation) = (&spec.name, *incarnation);
         let def = ActorDef::find(&spec.type_name)
-            .ok_or_else(|| format!("the program of this node cannot create actors of type {}", spec.type_name))?;
+            .ok_or_else(|| format!("this node's binary cannot create actors of type {}", spec.type_name))?;
         let state = if def.has_snapshots { self.load_state(request).await? } else { None };
         // The directory would give the actor up after repeated failures, and its state with it.
         let has_state = state.is_some();

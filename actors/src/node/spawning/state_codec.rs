@@ -52,7 +52,8 @@ impl StateCodec {
             if names == Names::Always && !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(
                     state_type = std::any::type_name::<T>(),
-                    "a snapshot cannot be encoded by name, so it has no fields of other builds, and they may refuse it"
+                    "a snapshot cannot use the self-describing encoding, so it keeps no fields of other builds, and \
+                     those builds may reject it"
                 );
             }
         }
@@ -75,7 +76,10 @@ impl StateCodec {
         let cbor = Bytes::copy_from_slice(cbor);
         let snapshot = Bytes::from(naming.mark(&unknown_fields.merge_into(&cbor)));
         if snapshot.len() > SNAPSHOT_BYTES_MAX {
-            return Err(format!("by name it has {} bytes, and the limit is {SNAPSHOT_BYTES_MAX}", snapshot.len()));
+            return Err(format!(
+                "in that encoding it has {} bytes, and the limit is {SNAPSHOT_BYTES_MAX}",
+                snapshot.len()
+            ));
         }
         self.actors.decode_value::<T>(&snapshot).map_err(|error| format!("it would not load: {error}"))?;
         self.last = Some(NamedState { cbor, unknown_fields, snapshot: snapshot.clone() });

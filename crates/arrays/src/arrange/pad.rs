@@ -87,7 +87,7 @@ pub(crate) fn pad_node(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMod
     let shape = node.shape();
     if widths.len() != shape.len() {
         let axes = shape.len();
-        return Err(BuildError::Shape(format!("{} widths do not fit the shape {shape:?}: give {axes}", widths.len())));
+        return Err(BuildError::Shape(format!("{} widths do not fit the shape {shape:?}: pass {axes}", widths.len())));
     }
     let is_constant = matches!(mode, PadMode::Constant(_));
     let mut maps = Vec::with_capacity(shape.len());

@@ -85,7 +85,7 @@ impl AnyArray {
         let name = name.into();
         let futures = cluster.data_set::<AnyBlock>(name.as_str()).await?;
         let not_an_array =
-            || ArrayError::Data(format!("the data set {name} is not an array: get its parts by Cluster::data_set"));
+            || ArrayError::Data(format!("the dataset {name} is not an array: get its parts with Cluster::data_set"));
         let (first, blocks) = futures.split_first().ok_or_else(not_an_array)?;
         let head = first.untyped().value().await?.get::<Head>().map_err(|_| not_an_array())?;
         let axes = head.grid.axes.iter().map(validate_cuts).collect::<Option<_>>().ok_or_else(not_an_array)?;
@@ -110,8 +110,8 @@ impl<T: Element> Array<T> {
         if array.dtype() != T::DTYPE {
             let (found, expected) = (array.dtype(), T::DTYPE);
             return Err(ArrayError::Data(format!(
-                "the array {name} has elements of {found}, not {expected}: open it by AnyArray::open, and \
-                 convert it by astype"
+                "the array {name} has elements of {found}, not {expected}: open it with AnyArray::open, and convert \
+                 it with astype"
             )));
         }
         Ok(Array::from_untyped(array))

@@ -125,7 +125,7 @@ impl AnyArray {
         };
         if columns != names.len() || columns == 0 {
             let reason =
-                format!("{} names do not fit {columns} columns: give one for each, and at least one", names.len());
+                format!("{} names do not fit {columns} columns: pass one for each, and at least one", names.len());
             return Err(ArrayError::Data(reason));
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

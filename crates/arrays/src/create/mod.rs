@@ -102,7 +102,7 @@ impl<T: Real> Array<T> {
         let len = arange_len(start, stop, step);
         let kind = len.map(|_| NodeKind::Index { axis: 0 }).ok_or_else(|| {
             let problem = format!(
-                "there is no range from {start} to {stop} in steps of {step}: give finite numbers and a nonzero step"
+                "there is no range from {start} to {stop} in steps of {step}: use finite numbers and a nonzero step"
             );
             KernelError::Argument(problem).into()
         });

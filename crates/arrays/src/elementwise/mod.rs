@@ -20,7 +20,7 @@ use crate::node::Node;
 #[diagnostic::on_unimplemented(
     message = "an array of `{T}` cannot be combined with `{Self}`",
     label = "neither an array of `{T}` nor a `{T}`",
-    note = "convert the elements by `astype`, or write the number with its type"
+    note = "convert the elements with `astype`, or write the number with its type"
 )]
 pub trait IntoOperand<T> {
     /// Converts the operand to an array. A scalar becomes zero-dimensional, and so broadcasts to any shape.

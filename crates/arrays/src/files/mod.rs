@@ -42,6 +42,6 @@ fn typed<T: Element>(array: AnyArray, path: &str) -> Result<Array<T>, ArrayError
     let (found, expected) = (array.dtype(), T::DTYPE);
     Err(file_error(
         path,
-        format!("the elements are {found}, not {expected}: open it as an AnyArray, and convert it by astype"),
+        format!("the elements are {found}, not {expected}: open it as an AnyArray, and convert it with astype"),
     ))
 }

@@ -229,7 +229,7 @@ impl AnyArray {
         self.derive(&[], |node, _| match &axes {
             Axes::These(axes) => views::insert_axes(node, axes),
             Axes::All => {
-                Err(BuildError::Shape("expand_dims does not accept All: give the positions of the new axes".to_owned()))
+                Err(BuildError::Shape("expand_dims does not accept All: pass the positions of the new axes".to_owned()))
             }
         })
     }

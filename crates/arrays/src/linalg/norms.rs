@@ -98,7 +98,7 @@ impl AnyArray {
             MatrixNorm::Order(order) if order.abs() == 2.0 => self.singular_values().reduce(extreme(order), -1),
             MatrixNorm::Order(order) => {
                 let problem =
-                    format!("matrices have no norm of order {order}: give 1, 2 or infinity, or their negatives");
+                    format!("matrices have no norm of order {order}: use 1, 2 or infinity, or their negatives");
                 self.derive(&[], |_, _| Err(BuildError::Shape(problem)))
             }
         }

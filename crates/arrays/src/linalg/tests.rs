@@ -211,7 +211,7 @@ async fn failures_name_their_cause() {
     assert!(wide.at(0, 0).qr().0.check().unwrap_err().to_string().starts_with("qr takes a matrix"));
     assert!(wide.matmul(&wide).svd().1.check().is_err());
     let dtype_error = wide.untyped().astype(crate::DType::Int64).svdvals().check().unwrap_err().to_string();
-    assert!(dtype_error.starts_with("the elements are int64, not float64: convert them by astype"), "{dtype_error}");
+    assert!(dtype_error.starts_with("the elements are int64, not float64: convert them with astype"), "{dtype_error}");
     let huge = Array::<f64>::zeros(&cluster, [20_000, 20_000], Blocks::Auto).eigvalsh().check().unwrap_err();
     assert!(huge.to_string().contains("3051 MiB, and 512 MiB is the limit"), "{huge}");
 }

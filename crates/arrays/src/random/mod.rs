@@ -221,8 +221,8 @@ fn sample_array<T: Element>(
 fn scale_and_shift(samples: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if !(scale >= 0.0 && scale.is_finite() && offset.is_finite()) {
         let problem = format!(
-            "random numbers cannot have the offset {offset} and the scale {scale}: give finite ones, and no negative \
-             scale"
+            "random numbers cannot have the offset {offset} and the scale {scale}: use finite numbers, and no \
+             negative scale"
         );
         return Array::from_untyped(samples.untyped().derive(&[], |_, _| Err(argument_error(problem))));
     }

@@ -61,7 +61,7 @@ fn align_weights(weights: &[usize], shape: &[usize], is_reduced: &[bool]) -> Res
     let lens = || view.shape.iter().zip(shape);
     if view.shape.len() != shape.len() || !lens().all(|(weight_len, len)| weight_len == len || *weight_len == 1) {
         return Err(BuildError::Shape(format!(
-            "weights of shape {weights:?} do not fit elements of shape {shape:?}: give one for each index of the \
+            "weights of shape {weights:?} do not fit elements of shape {shape:?}: pass one for each index of the \
              axes, or for each element"
         )));
     }

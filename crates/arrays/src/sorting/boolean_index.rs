@@ -41,7 +41,7 @@ impl AnyArray {
                 let (mask, shape) = (mask.shape(), node.shape());
                 return Err(BuildError::Shape(format!(
                     "a mask of shape {mask:?} does not fit the shape {shape:?}: give it one element for each, or \
-                     choose along one axis by compress_along"
+                     choose along one axis with compress_along"
                 )));
             }
             check_mask(&mask)?;

@@ -300,7 +300,7 @@ async fn value_range(array: &AnyArray) -> Result<(f64, f64), ArrayError> {
         return Ok((low, high));
     }
     Err(ArrayError::Data(format!(
-        "elements from {low} to {high} cannot be counted in bins of the same width: give the range or the edges"
+        "elements from {low} to {high} cannot be counted in bins of the same width: pass the range or the edges"
     )))
 }
 

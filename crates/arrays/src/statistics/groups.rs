@@ -119,7 +119,7 @@ fn group_reduce_node(
     if shape.as_slice() != [chunks.len()] {
         let len = chunks.len();
         return Err(BuildError::Shape(format!(
-            "labels of shape {shape:?} do not fit axis {axis}: give one for each of its {len} indices"
+            "labels of shape {shape:?} do not fit axis {axis}: pass one for each of its {len} indices"
         )));
     }
     let labels = match labels.dtype {

@@ -113,7 +113,7 @@ async fn elements_are_reduced_by_group() {
     let x = Array::from_ndarray(&cluster, reference, Blocks::Auto);
     let error = |labels: &[i64], axis| x.group_sum(labels, 2, axis).check().unwrap_err().to_string();
     assert!(error(&[0, 1, 2], 1).starts_with("label 2 at index 2 has no group: there are 2, numbered from 0"));
-    assert!(error(&[0, 1], 1).starts_with("labels of shape [2] do not fit axis 1: give one for each of its 3 indices"));
+    assert!(error(&[0, 1], 1).starts_with("labels of shape [2] do not fit axis 1: pass one for each of its 3 indices"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

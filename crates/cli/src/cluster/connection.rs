@@ -89,9 +89,8 @@ pub(crate) fn secret(
     let (secret, created_path) = find_or_create_secret(options.secret_file.as_deref(), file)?;
     if let Some(path) = created_path {
         eprint_line(format_args!(
-            "made a secret for this cluster in {}; copy it to every other machine:\n\n    \
-             ssh USER@MACHINE 'umask 077; mkdir -p ~/.config/starling && cd ~/.config/starling && rm -f secret && cat > secret' \
-             < {}\n",
+            "created a secret for this cluster in {}; copy it to every other machine:\n\n    ssh USER@MACHINE 'umask \
+             077; mkdir -p ~/.config/starling && cd ~/.config/starling && rm -f secret && cat > secret' < {}\n",
             path.display(),
             path.display()
         ));

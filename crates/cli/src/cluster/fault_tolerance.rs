@@ -43,8 +43,8 @@ fn describe_voter_risk(voters: &[Voter]) -> String {
             format!("if {all} is lost, the cluster stops until {all} is started again with its data directory")
         }
         ([_], Some(_)) => format!(
-            "if {all} is lost, jobs of connected clients continue once a scheduler is started again; detached jobs and data \
-             sets are lost"
+            "if {all} is lost, jobs of connected clients continue once a scheduler is started again; detached jobs \
+             and datasets are lost"
         ),
         (_, Some(tolerance)) if live == voters.len() => match tolerance {
             0 => format!("the loss of any one of {all} stops the cluster until it is back"),
@@ -80,8 +80,8 @@ fn describe_volatile_voters(voters: &[Voter]) -> Option<String> {
         let volatile = names(voters, |voter| !voter.has_data);
         let selection = if in_memory == fatal { volatile } else { format!("{} of {volatile}", number_word(fatal)) };
         format!(
-            "a voter without a data directory does not come back once it is stopped: if {selection} {}, detached jobs and data \
-             sets are lost",
+            "a voter without a data directory does not come back once it is stopped: if {selection} {}, detached \
+             jobs and datasets are lost",
             if fatal == 1 { "is" } else { "are" }
         )
     })
@@ -136,10 +136,8 @@ mod tests {
         assert_eq!(describe(""), ["there is no voter: no task is scheduled until a scheduler is started"]);
         assert_eq!(
             describe("a"),
-            [
-                "if A is lost, jobs of connected clients continue once a scheduler is started again; detached jobs and data \
-              sets are lost"
-            ]
+            ["if A is lost, jobs of connected clients continue once a scheduler is started again; detached jobs \
+                 and datasets are lost"]
         );
         assert_eq!(describe("A"), ["if A is lost, the cluster stops until A is started again with its data directory"]);
         assert_eq!(describe("A-"), ["0 of 1 voters answer: no task is scheduled until A is back"]);
@@ -189,8 +187,8 @@ mod tests {
         assert_eq!(describe_volatile_voters("A B C d e"), None);
         let lost = |selection| {
             Some(format!(
-                "a voter without a data directory does not come back once it is stopped: if {selection}, detached jobs and data \
-                 sets are lost"
+                "a voter without a data directory does not come back once it is stopped: if {selection}, \
+                 detached jobs and datasets are lost"
             ))
         };
         assert_eq!(describe_volatile_voters("A b c"), lost("B, C are"));

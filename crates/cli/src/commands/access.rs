@@ -101,8 +101,8 @@ pub(crate) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
             }
             if !ticket.is_bound() {
                 warn(
-                    "the ticket opens every cluster that has this secret, since a node runs an earlier release or no \
-                     node may lead",
+                    "the ticket is valid for every cluster that has this secret, since a node runs an earlier \
+                     release or no node is leader-eligible",
                 );
             }
             Ok(ticket)
@@ -119,7 +119,7 @@ pub(crate) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
     print(format_args!("{}", ticket.to_text()))?;
     let id = ticket.id();
     eprint_line(format_args!(
-        "this {role} ticket has the id {id}, and expires in {}; to end it sooner: {} ticket revoke {id}",
+        "this {role} ticket has the id {id}, and expires in {}; to revoke it sooner: {} ticket revoke {id}",
         units::long_duration(options.expires),
         command_name()
     ));

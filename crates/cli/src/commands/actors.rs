@@ -49,7 +49,7 @@ pub(crate) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
             let restored = cluster.restore_actor(name).await;
             cluster.shutdown().await;
             restored?;
-            return print_text("the actor will start from the latest snapshot that is left\n");
+            return print_text("the actor will start from the latest remaining snapshot\n");
         }
         let actors = cluster.actors_list().await;
         cluster.shutdown().await;

@@ -532,7 +532,7 @@ mod tests {
     async fn unfinished_and_unknown_jobs_give_distinct_errors() {
         let cluster = FakeCluster { done: 1, ..FakeCluster::default() };
         let error = format_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap_err();
-        assert_eq!(error.to_string(), "job 7 has 1 of its 2 results: give --wait to wait for the others");
+        assert_eq!(error.to_string(), "job 7 has 1 of its 2 results: pass --wait to wait for the others");
         assert_eq!(error.exit_code(), FAILURE);
         assert_eq!(format_results(&cluster, JobId(7), true, ResultOutput::Lines).await.unwrap(), "4\n6\n");
         for error in [

@@ -40,7 +40,7 @@ pub(crate) struct ProfileOptions {
 fn parse_seconds(text: &str) -> Result<f32, String> {
     let seconds = text.parse::<f32>().ok().filter(|seconds| *seconds > 0.0 && *seconds <= 30.0);
     seconds
-        .ok_or_else(|| format!("{text} is not a valid duration for a profile: give more than 0 and at most 30 seconds"))
+        .ok_or_else(|| format!("{text} is not a valid duration for a profile: use more than 0 and at most 30 seconds"))
 }
 
 /// Runs `node profile`.

@@ -50,7 +50,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     match Duration::try_from_secs_f64(number * unit.as_secs_f64()) {
         Ok(Duration::ZERO) => Err("the duration must be greater than 0".to_owned()),
         Ok(duration) if duration <= DURATION_MAX => Ok(duration),
-        Ok(_) | Err(_) => Err(format!("{text} is too long: give at most 36500d")),
+        Ok(_) | Err(_) => Err(format!("{text} is too long: use at most 36500d")),
     }
 }
 
@@ -106,14 +106,17 @@ pub(crate) fn parse_nworkers(text: &str, cores: u32) -> Result<u32, String> {
         Ok(count @ ..0) => u32::try_from(i64::from(cores) + 1 + count).ok(),
         parsed => parsed.ok().and_then(|count| u32::try_from(count).ok()),
     };
-    count.filter(|count| (1..=1024).contains(count)).ok_or_else(|| "give 1 to 1024 workers, or auto".to_owned())
+    count.filter(|count| (1..=1024).contains(count)).ok_or_else(|| "use 1 to 1024 workers, or auto".to_owned())
 }
 
 /// Parses the size limit of a scheduler's record, as [`parse_size`] does.
 pub(crate) fn parse_record_limit(text: &str) -> Result<u64, String> {
     let limit = parse_size(text)?;
     if limit < RecordConfig::LIMIT_BYTES_MIN {
-        return Err(format!("{text} is too small for a record: give at least {} bytes", RecordConfig::LIMIT_BYTES_MIN));
+        return Err(format!(
+            "{text} is too small for a recording: use at least {} bytes",
+            RecordConfig::LIMIT_BYTES_MIN
+        ));
     }
     Ok(limit)
 }
@@ -126,7 +129,7 @@ pub(crate) fn parse_resources(text: &str) -> Result<Resources, String> {
             part.split_once('=').ok_or_else(|| format!("{part:?} has no amount: write resources as gpu=1,disk=0.5"))?;
         let (name, amount) = (name.trim(), amount.trim());
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
-            return Err(format!("{name:?} is not a valid name of a resource: names have 1 to {NAME_BYTES_MAX} bytes"));
+            return Err(format!("{name:?} is not a valid resource name: names have 1 to {NAME_BYTES_MAX} bytes"));
         }
         let decimal = parse_scientific(amount).map(|number| number.to_string());
         let amount = Amount::parse(decimal.as_deref().unwrap_or(amount)).ok_or_else(|| {
@@ -135,11 +138,11 @@ pub(crate) fn parse_resources(text: &str) -> Result<Resources, String> {
             )
         })?;
         if resources.insert(name.to_owned(), amount).is_some() {
-            return Err(format!("the resource {name} is given twice: give it once"));
+            return Err(format!("the resource {name} is listed twice: list it once"));
         }
     }
     if resources.len() > REQUIREMENTS_MAX {
-        return Err(format!("{} resources are too many: give at most {REQUIREMENTS_MAX}", resources.len()));
+        return Err(format!("{} resources are too many: use at most {REQUIREMENTS_MAX}", resources.len()));
     }
     Ok(resources)
 }
@@ -148,7 +151,7 @@ pub(crate) fn parse_resources(text: &str) -> Result<Resources, String> {
 pub(crate) fn parse_task(text: &str) -> Result<TaskId, String> {
     let numbers = text.split_once('.').and_then(|(job, index)| Some((job.parse().ok()?, index.parse().ok()?)));
     let (job, index) = numbers.ok_or_else(|| {
-        format!("{text} is not a task's id: write it as errors print it, JOB.INDEX, such as 3141592653.17")
+        format!("{text} is not a task id: write it as errors print it, JOB.INDEX, such as 3141592653.17")
     })?;
     Ok(TaskId::new(JobId(job), index))
 }
@@ -157,7 +160,7 @@ pub(crate) fn parse_task(text: &str) -> Result<TaskId, String> {
 pub(crate) fn parse_job(text: &str) -> Result<JobId, String> {
     let job = text
         .parse()
-        .map_err(|_| format!("{text} is not a job's id: write the number that `{} jobs` prints", command_name()))?;
+        .map_err(|_| format!("{text} is not a job id: write the number that `{} jobs` prints", command_name()))?;
     Ok(JobId(job))
 }
 
@@ -246,11 +249,11 @@ mod tests {
             ("", "has no amount"),
             ("gpu", "\"gpu\" has no amount"),
             ("gpu=1,", "has no amount"),
-            ("=1", "is not a valid name of a resource"),
+            ("=1", "is not a valid resource name"),
             ("gpu=", "is not an amount of gpu"),
             ("gpu=-1", "is not an amount of gpu"),
             ("gpu=0.0001", "at most three decimals"),
-            ("gpu=1,gpu=2", "gpu is given twice"),
+            ("gpu=1,gpu=2", "gpu is listed twice"),
         ] {
             let error = parse_resources(text).unwrap_err();
             assert!(error.contains(expected_text), "{text}: {error}");

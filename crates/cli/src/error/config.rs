@@ -10,7 +10,7 @@ pub(crate) enum ConfigError {
     #[error("the configuration file {path} cannot be read: {source}")]
     Read { path: PathBuf, source: std::io::Error },
     /// The parser's full message is omitted: it quotes the offending line, which may contain the secret.
-    #[error("the configuration file {path} is wrong in line {line}: {message}")]
+    #[error("the configuration file {path} is invalid at line {line}: {message}")]
     Parse { path: PathBuf, line: usize, message: String },
     #[error(
         "the configuration file {path} holds the secret or a ticket, and can be read by others: run `chmod 600 {path}`"
@@ -27,7 +27,9 @@ pub(crate) fn describe_error(error: &ConfigError) -> String {
     let ConfigError::Parse { path, line, message } = error else { return error.to_string() };
     let Some((key, suggestion)) = find_misspelled_key(message) else { return error.to_string() };
     let path = path.display();
-    format!("the configuration file {path} is wrong in line {line}: unknown field `{key}`: did you mean {suggestion}?")
+    format!(
+        "the configuration file {path} is invalid at line {line}: unknown field `{key}`: did you mean {suggestion}?"
+    )
 }
 
 /// Extracts the unknown key from serde's message, and picks the closest of the expected keys listed after it.
@@ -52,7 +54,7 @@ mod tests {
     fn a_misspelled_key_reports_its_line_and_a_suggestion() {
         let error = error("name = 'a'\nmemory-limt = '1GiB'");
         assert!(
-            error.ends_with("node.toml is wrong in line 2: unknown field `memory-limt`: did you mean memory-limit?")
+            error.ends_with("node.toml is invalid at line 2: unknown field `memory-limt`: did you mean memory-limit?")
         );
     }
 

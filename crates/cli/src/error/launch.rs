@@ -5,17 +5,17 @@ use std::path::PathBuf;
 /// The errors of launching or restarting a node's process.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LaunchError {
-    #[error("--interface and --listen both set the listen address: give only one of them")]
+    #[error("--interface and --listen both set the listen address: pass only one of them")]
     ConflictingListenOptions,
-    #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
+    #[error("the workers of --nworkers cannot share a port: use port 0 in --listen")]
     SharedPort,
-    #[error("there are fewer ports than workers: give a range of at least {0}")]
+    #[error("there are fewer ports than workers: pass a range of at least {0}")]
     TooFewPorts(u32),
-    #[error("this command needs Python, and {} cannot be started: {source}; give --python PATH", .python.display())]
+    #[error("this command needs Python, and {} cannot be started: {source}; pass --python PATH", .python.display())]
     Python { python: PathBuf, source: std::io::Error },
     #[error("there is no interface {name} with an address: this machine has {known}")]
     NoInterface { name: String, known: String },
-    #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
+    #[error("the network interfaces could not be listed: {0}; pass an address with --listen")]
     Interfaces(#[source] std::io::Error),
     #[error("the process id cannot be written to {}: {source}", .path.display())]
     PidFile { path: PathBuf, source: std::io::Error },

@@ -34,17 +34,17 @@ pub(crate) enum CliError {
     Launch(#[from] LaunchError),
     #[error(transparent)]
     Address(#[from] starling_runtime::mesh::MeshError),
-    #[error("a worker needs a node to join: give --join ADDRESS, such as --join 10.12.0.10:8786")]
+    #[error("a worker needs a node to join: pass --join ADDRESS, such as --join 10.12.0.10:8786")]
     WorkerWithoutJoin,
-    #[error("no cluster is named: give --join ADDRESS, such as --join 10.12.0.10:8786")]
+    #[error("no cluster is specified: pass --join ADDRESS, such as --join 10.12.0.10:8786")]
     NoCluster,
-    #[error("no cluster is named, and several run on this machine: give --join with one of {0}")]
+    #[error("no cluster is specified, and several run on this machine: pass --join with one of {0}")]
     SeveralLocalClusters(String),
     #[error("{error}; {advice}")]
     GaveUp { error: Box<CliError>, advice: &'static str },
     #[error("{}", sanitize(.0))]
     NotRetired(String),
-    #[error("--join and --scheduler-file both name the cluster: give one of them")]
+    #[error("--join and --scheduler-file both name the cluster: pass only one of them")]
     ConflictingJoinTargets,
     #[error("a scheduler that opens no port has no address for --scheduler-file: leave out --no-listen")]
     SchedulerFileWithoutPort,
@@ -71,11 +71,11 @@ pub(crate) enum CliError {
     #[cfg(feature = "manual")]
     #[error("the manual pages cannot be written to {}: {source}", .directory.display())]
     WriteManual { directory: PathBuf, source: std::io::Error },
-    #[error("--threads 0 would run nothing: give at least 1")]
+    #[error("--threads 0 would run nothing: use at least 1")]
     NoThreads,
     #[error("--minimum is above --maximum: raise --maximum")]
     MinimumAboveMaximum,
-    #[error("{option} is for a {role}: give it to a node of that role")]
+    #[error("{option} is for a {role}: pass it to a node of that role")]
     WrongRole { option: &'static str, role: &'static str },
     #[error(transparent)]
     Devices(#[from] DeviceError),
@@ -127,7 +127,9 @@ pub(crate) enum CliError {
     #[cfg(feature = "entities")]
     #[error("the output is incomplete, since {0} of the states cannot be read")]
     UnreadableStates(u64),
-    #[error("--bootstrap-together needs the addresses of the first nodes: give each by --join, this node's too")]
+    #[error(
+        "--bootstrap-together needs the addresses of the first nodes: pass each with --join, including this node's own"
+    )]
     BootstrapWithoutJoin,
     #[error(transparent)]
     Files(Box<FilesError>),
@@ -139,9 +141,9 @@ pub(crate) enum CliError {
     NoSuchJob(JobId),
     #[error("there is no job {}: `{command} jobs` lists the jobs", .0.0, command = command_name())]
     UnknownJob(JobId),
-    #[error("job {} has {done} of its {of} results: give --wait to wait for the others", .job.0)]
+    #[error("job {} has {done} of its {of} results: pass --wait to wait for the others", .job.0)]
     Unfinished { job: JobId, done: usize, of: usize },
-    #[error("nobody leads this cluster: it makes no progress until more than half of its voters answer")]
+    #[error("the cluster has no leader: it makes no progress until more than half of its voters answer")]
     NoLeader,
     #[error("some checks have failed: each finding says what to do")]
     ChecksFailed,
@@ -160,7 +162,7 @@ pub(crate) enum CliError {
         error: ReadError,
     },
     #[error(
-        "task {0} is not in this record: `{command} replay FILE` lists its jobs and failures",
+        "task {0} is not in this recording: `{command} replay FILE` lists its jobs and failures",
         command = command_name()
     )]
     NotRecorded(TaskId),
@@ -170,7 +172,7 @@ pub(crate) enum CliError {
     Python(#[from] starling_pyhost::HostError),
     #[error(
         "--python together with --insecure lets anybody who can reach this node run any code on it: use a secret, or \
-         listen only on this machine, by --listen /ip4/127.0.0.1/tcp/8786"
+         listen only on this machine, with --listen /ip4/127.0.0.1/tcp/8786"
     )]
     InsecurePython,
 }

@@ -31,7 +31,7 @@ pub(crate) fn message(directory: &Path, ledger: &LedgerState) -> String {
     });
     let kinds = [
         format_names("uploaded files and plugins", starling_pyhost::stored_plugin_names(state)),
-        format_names("data sets", data_sets),
+        format_names("datasets", data_sets),
         format_names("detached jobs", jobs),
         format_names("fire-and-forget tasks of jobs", fire_and_forget),
         format_names("actors", ledger.actors.keys().cloned().chain(python_actors)),
@@ -47,10 +47,10 @@ pub(crate) fn message(directory: &Path, ledger: &LedgerState) -> String {
     let restored: Vec<String> = kinds.into_iter().flatten().collect();
     let directory = directory.display();
     if restored.is_empty() {
-        return format!("resumed the cluster in {directory}, which has no data sets, jobs or uploaded files");
+        return format!("resumed the cluster in {directory}, which has no datasets, jobs or uploaded files");
     }
     format!(
-        "resumed the cluster in {directory} with {}; for a new cluster, give another --data-dir",
+        "resumed the cluster in {directory} with {}; for a new cluster, pass another --data-dir",
         restored.join(", ")
     )
 }

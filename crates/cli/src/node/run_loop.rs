@@ -355,7 +355,7 @@ fn with_death_timeout_advice(error: CliError, death_timeout: Option<Duration>) -
         ) => {
             let advice = match death_timeout {
                 Some(_) => "this node has waited for as long as its --death-timeout allows",
-                None => "to let this node wait for its cluster, give it --death-timeout 10min",
+                None => "to let this node wait for its cluster, pass --death-timeout 10min",
             };
             CliError::GaveUp { error: Box::new(error), advice }
         }

@@ -256,9 +256,9 @@ fn is_exposed(config: &NodeConfig) -> bool {
 /// What lets a node without an interpreter run Python tasks.
 fn cure_for_python(config: &NodeConfig) -> &'static str {
     if is_exposed(config) {
-        "for those, use a secret instead of --insecure, and give --python PATH"
+        "to run them, use a secret instead of --insecure, and pass --python PATH"
     } else {
-        "for those, give --python PATH, where PATH is an interpreter that has Starling's package"
+        "to run them, pass --python PATH, where PATH is an interpreter that has Starling's package"
     }
 }
 
@@ -543,7 +543,7 @@ mod tests {
             node_config(&options(argv), &ConfigFile::default()).unwrap_err()
         };
         let refused = error(&["--role", "scheduler", "--resources", "gpu=1"]);
-        assert_eq!(refused.to_string(), "--resources is for a worker: give it to a node of that role");
+        assert_eq!(refused.to_string(), "--resources is for a worker: pass it to a node of that role");
         assert_eq!(refused.exit_code(), USAGE);
         let scheduler_only = [
             ["--allowed-failures", "1"],

@@ -18,16 +18,15 @@ pub(super) fn check(default: &DataDir, label: Option<String>) -> Result<(), CliE
 }
 
 fn explain(skipped: &SkippedDirectory, args: &[OsString]) -> String {
-    let if_renamed = "If this machine was renamed, and is no clone, resume that cluster";
+    let if_renamed = "If this machine was renamed, and is not a clone, resume that cluster";
     let (reason, condition) = match &skipped.reason {
         SkipReason::OtherHost(Some(host)) => (format!("it belongs to the host name {host:?}"), if_renamed),
         SkipReason::OtherHost(None) => ("it belongs to another host name".to_owned(), if_renamed),
         SkipReason::Superseded => ("another cluster has superseded it".to_owned(), "To resume that cluster"),
     };
     format!(
-        "the data directory {} has entities, actors, jobs or data sets, but {reason}, so this node does not start.\n\
-         {condition}:\n    {}\n\
-         To start a new, empty cluster:\n    {}",
+        "the data directory {} has entities, actors, jobs or datasets, but {reason}, so this node does not \
+         start.\n{condition}:\n    {}\nTo start a new, empty cluster:\n    {}",
         sanitize(&skipped.path.display().to_string()),
         command_with(args, &skipped.path),
         command_with(args, &skipped.new_path),

@@ -264,7 +264,7 @@ impl Cluster {
 
     /// Submits many calls, and returns their futures in order. For very many calls prefer
     /// [`submit_all`](Cluster::submit_all), whose backpressure keeps them from piling up in this process.
-    #[must_use = "dropping the futures cancels their tasks: hold them, or give each to `Cluster::fire_and_forget`"]
+    #[must_use = "dropping the futures cancels their tasks: hold them, or pass each to `Cluster::fire_and_forget`"]
     pub fn map<R>(&self, calls: impl IntoIterator<Item = Call<R>>) -> Vec<Future<R>> {
         calls.into_iter().map(|call| self.submit(call)).collect()
     }

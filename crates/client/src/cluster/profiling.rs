@@ -23,10 +23,10 @@ pub enum ProfileError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The duration is out of range.
-    #[error("a profile cannot last {0} s: give more than 0 and at most {max} s", max = DURATION_MAX.as_secs())]
+    #[error("a profile cannot last {0} s: use more than 0 and at most {max} s", max = DURATION_MAX.as_secs())]
     Seconds(f32),
     /// No worker has answered, for this reason.
-    #[error("no worker gave a profile: {0}")]
+    #[error("no worker returned a profile: {0}")]
     NoAnswer(String),
 }
 
@@ -130,6 +130,6 @@ mod tests {
     #[test]
     fn a_time_beyond_the_bound_is_refused_with_the_bound() {
         let text = milliseconds(31.0).unwrap_err().to_string();
-        assert_eq!(text, "a profile cannot last 31 s: give more than 0 and at most 30 s");
+        assert_eq!(text, "a profile cannot last 31 s: use more than 0 and at most 30 s");
     }
 }

@@ -56,7 +56,7 @@ impl Cluster {
         let ask = |node| question::ask_within::<Option<Result<(), String>>>(REVIVE_TIMEOUT, mesh, node, &hello).boxed();
         let requests: Vec<_> = self.keepers().map(ask).collect();
         let mut answers = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX);
-        let mut error = ActorsError::NotKnown("no node leads".to_owned());
+        let mut error = ActorsError::NotKnown("there is no leader".to_owned());
         while let Some(answer) = answers.next().await {
             match answer {
                 Ok(Some(outcome)) => return outcome.map_err(ActorsError::Refused),

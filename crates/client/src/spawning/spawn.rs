@@ -36,7 +36,8 @@ pub enum SpawnError {
     },
     /// The arguments are too large.
     #[error(
-        "arguments of {size} bytes are larger than the limit of {max}: give a path or a key, and fetch them in `create`"
+        "arguments of {size} bytes are larger than the limit of {max}: pass a path or a key, and fetch them in \
+         `create`"
     )]
     TooLarge {
         /// The size of the encoded arguments in bytes.
@@ -78,7 +79,7 @@ pub enum ActorsError {
     #[error("{0}")]
     Refused(String),
     /// There is no scheduler, or it does not answer. An actor may be stopped nevertheless.
-    #[error("there is no answer about actors: {0}")]
+    #[error("the request about actors was not answered: {0}")]
     NotKnown(String),
 }
 

@@ -243,13 +243,13 @@ pub enum Refused {
         most: u64,
     },
     /// The semaphore is in use with another limit.
-    #[error("the semaphore is in use with {limit} leases: give the same number")]
+    #[error("the semaphore is in use with {limit} leases: pass the same number")]
     LimitDiffers {
         /// The limit in use.
         limit: u32,
     },
     /// Other clients wait at the barrier for another number of parties.
-    #[error("the barrier is in use for {parties} parties: give the same number")]
+    #[error("the barrier is in use for {parties} parties: pass the same number")]
     PartiesDiffer {
         /// The number that they wait for.
         parties: u32,

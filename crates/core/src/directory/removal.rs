@@ -269,12 +269,12 @@ impl Directory {
     /// # Errors
     /// The reason why nothing is restored.
     pub fn restore(&mut self, name: &str, effects: &mut Effects) -> Result<u64, String> {
-        let no_actor = || format!("no actor of the name {name} was given up, or waits for its state");
+        let no_actor = || format!("no actor named {name} has failed permanently, or is waiting for its state");
         if self.recovery.is_some() {
             return Err("the leader is still waiting for the nodes to report their actors: try again".to_owned());
         }
         if self.removal_mut(name).is_some_and(|removal| !matches!(removal.cause, RemovalCause::Replaced(_))) {
-            return Err(format!("an actor of the name {name} is being stopped or given up: try again"));
+            return Err(format!("an actor named {name} is being stopped or marked as permanently failed: try again"));
         }
         let spec = self.last_given_up(name).ok_or_else(no_actor)?;
         let id = spec.id;

@@ -308,7 +308,7 @@ impl Directory {
                     return;
                 };
                 // The ledger may have recorded it nevertheless.
-                let reason = format!("the ledger could not record it: {problem}");
+                let reason = format!("it could not be stored in the replicated metadata: {problem}");
                 if spawned.is_revived {
                     self.give_up(&spec.name, &reason, effects);
                 } else {
@@ -603,7 +603,7 @@ impl Directory {
             best = Some(best.map_or(candidate, |best| best.min(candidate)));
         }
         if let (Placement::Node(name), true) = (&spec.placement, matching_nodes > 1) {
-            return Err(format!("{name} matches {matching_nodes} nodes: give more digits of the id"));
+            return Err(format!("{name} matches {matching_nodes} nodes: use more digits of the id"));
         }
         best.map(|(_, node)| node).ok_or_else(|| {
             let type_name = &spec.type_name;
@@ -613,8 +613,8 @@ impl Directory {
                     full_nodes.join(", ")
                 ),
                 _ if !nodes_without_type.is_empty() => format!(
-                    "the programs of the nodes [{}] cannot create actors of type {type_name}: start them from the \
-                     program that has `#[starling::actor] impl RemoteActor for` it",
+                    "the binaries of the nodes [{}] cannot create actors of type {type_name}: start the nodes from \
+                     the binary that has `#[starling::actor] impl RemoteActor for` it",
                     nodes_without_type.join(", ")
                 ),
                 Placement::Node(name) => format!("no node that hosts actors is called {name}"),

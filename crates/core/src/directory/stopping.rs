@@ -27,14 +27,16 @@ impl Directory {
         if self.registered.contains(name) {
             return Err(format!("{name} was registered by its node, not spawned: only that node can release it"));
         }
-        self.last_given_up(name).ok_or_else(|| format!("no actor of the name {name} is spawned"))
+        self.last_given_up(name).ok_or_else(|| format!("no actor named {name} is spawned"))
     }
 
     pub(super) fn on_stop_spec(&mut self, reply_to: ReplyTo, name: &str, id: u64, effects: &mut Effects) {
         if self.spec_to_stop(name).is_ok_and(|spec| spec.id == id) {
             self.on_stop(reply_to, name, effects);
         } else if self.is_given_up(id) {
-            let problem = format!("the actor {name} was given up meanwhile, and another actor has taken its name");
+            let problem = format!(
+                "the actor {name} has failed permanently in the meantime, and another actor has taken its name"
+            );
             effects.answer(reply_to, Answer::Problem(problem));
         } else {
             effects.answer(reply_to, Answer::Done);

@@ -103,9 +103,9 @@ impl fmt::Display for Ending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Ending::Stopped => "the scheduler was stopped",
-            Ending::LimitReached => "the record reached its size limit: give a larger --record-limit",
-            Ending::FellBehind => "the disk was too slow for the record: record to a faster disk",
-            Ending::TooLarge => "one event was larger than a record can hold",
+            Ending::LimitReached => "the recording reached its size limit: pass a larger --record-limit",
+            Ending::FellBehind => "the disk was too slow for the recording: record to a faster disk",
+            Ending::TooLarge => "one event was larger than a recording can hold",
         })
     }
 }
@@ -114,14 +114,14 @@ impl fmt::Display for Ending {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The source of the bytes failed.
-    #[error("the record cannot be read: {0}")]
+    #[error("the recording cannot be read: {0}")]
     Io(#[from] io::Error),
     /// The bytes are not a scheduler's record.
-    #[error("this is not a scheduler's record: it does not begin with {}", String::from_utf8_lossy(&MAGIC))]
+    #[error("this is not a scheduler's recording: it does not begin with {}", String::from_utf8_lossy(&MAGIC))]
     NotARecording,
     /// Another version of the program has written the record.
     #[error(
-        "the record has format {format} and protocol {protocol}, and this node reads format {FORMAT_VERSION} and \
+        "the recording has format {format} and protocol {protocol}, and this node reads format {FORMAT_VERSION} and \
          protocols {} and {PROTOCOL_VERSION}: replay it with a node of the version that wrote it",
         RELEASED_PROTOCOLS.map(|protocol| protocol.to_string()).join(", ")
     )]
@@ -132,13 +132,13 @@ pub enum ReadError {
         protocol: u32,
     },
     /// The record ends in the middle of a block: its scheduler was killed while it wrote, or the copy is incomplete.
-    #[error("the record is truncated at byte {at}")]
+    #[error("the recording is truncated at byte {at}")]
     Cut {
         /// The position at which the last whole block ends, in bytes.
         at: u64,
     },
     /// A block does not contain what was written.
-    #[error("the record is damaged in the block at byte {at}: {what}")]
+    #[error("the recording is damaged in the block at byte {at}: {what}")]
     Damaged {
         /// The position at which the damaged block starts, in bytes.
         at: u64,

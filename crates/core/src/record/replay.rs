@@ -337,13 +337,15 @@ impl Replay {
     fn describe(&self, event: &Input) -> String {
         match event {
             Input::Tick => "time passed".to_owned(),
-            Input::OfProtocol(version) => format!("the record is of protocol {version}"),
-            Input::Restored(entry) => format!("the ledger keeps {}", entry.name),
-            Input::RestoredFireAndForget(entry) => format!("the ledger has fire-and-forget tasks of {}", entry.name),
+            Input::OfProtocol(version) => format!("the recording is of protocol {version}"),
+            Input::Restored(entry) => format!("the replicated metadata keeps {}", entry.name),
+            Input::RestoredFireAndForget(entry) => {
+                format!("the replicated metadata has fire-and-forget tasks of {}", entry.name)
+            }
             Input::Recovered => "the recovery is over".to_owned(),
-            Input::Logged(_) => "the ledger has recorded an entry".to_owned(),
-            Input::NotLogged { problem, .. } => format!("the ledger has not recorded an entry: {problem}"),
-            Input::RestoredLabels { labels, .. } => format!("the ledger has labels for {}", labels.name),
+            Input::Logged(_) => "a metadata entry was committed".to_owned(),
+            Input::NotLogged { problem, .. } => format!("a metadata entry was not committed: {problem}"),
+            Input::RestoredLabels { labels, .. } => format!("the replicated metadata has labels for {}", labels.name),
             Input::WorkerKinds { worker, difference } => format!(
                 "worker {} lacks {} of the scheduler, and has {} more",
                 worker.number(),
@@ -476,7 +478,7 @@ fn describe_from_worker(message: &WorkerMessage) -> String {
         WorkerMessage::FailedStep { task, step, .. } => format!("{task} has failed in its step {step}"),
         WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
         WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
-            format!("{task} was given up: {message}, attempt {}", attempt.number())
+            format!("{task} failed permanently: {message}, attempt {}", attempt.number())
         }
     }
 }

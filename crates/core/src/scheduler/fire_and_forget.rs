@@ -101,7 +101,7 @@ impl Scheduler {
             return;
         };
         if self.fire_and_forget.in_ledger.len() >= KEPT_MAX {
-            return warn_not_logged(id, &format!("the ledger has {KEPT_MAX} such jobs already"), effects);
+            return warn_not_logged(id, &format!("the cluster already stores {KEPT_MAX} such jobs"), effects);
         }
         let wanted: Vec<u32> =
             job.iter().filter(|(_, record)| record.is_fire_and_forget).map(|(index, _)| index).collect();

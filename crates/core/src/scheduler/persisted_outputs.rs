@@ -111,7 +111,7 @@ impl PersistedOutputs {
     /// Sends an entry to the ledger, and lets the client wait for the result.
     fn propose_entry(&mut self, waiter: LedgerWaiter, entry: Option<LedgerEntry>, effects: &mut Outputs) {
         if self.waiters.len() >= WAITERS_MAX {
-            let problem = format!("{WAITERS_MAX} requests are waiting for the ledger: try again later");
+            let problem = format!("{WAITERS_MAX} requests are waiting to be committed: try again later");
             return effects.send_to_client(waiter.client, done_reply(waiter.token, problem));
         }
         self.waiters.push(waiter);
@@ -239,7 +239,7 @@ impl Scheduler {
         match name {
             KeptName::Job(named_job) if *named_job != id => return Err(format!("{name} is not job {}", id.0)),
             KeptName::DataSet(text) if text.is_empty() || text.len() > NAME_BYTES_MAX => {
-                return Err(format!("the name of a data set has 1 to {NAME_BYTES_MAX} bytes"));
+                return Err(format!("the name of a dataset has 1 to {NAME_BYTES_MAX} bytes"));
             }
             _ => {}
         }
@@ -247,7 +247,7 @@ impl Scheduler {
             return Err(format!("{name} is kept already: forget it first"));
         }
         if self.persisted_outputs.kept.len() >= KEPT_MAX {
-            return Err(format!("{KEPT_MAX} jobs and data sets are already kept: forget some first"));
+            return Err(format!("{KEPT_MAX} jobs and datasets are already kept: forget some first"));
         }
         self.cluster.ledger_entry(name, id, job, wanted)
     }

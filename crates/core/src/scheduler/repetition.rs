@@ -118,7 +118,7 @@ impl Scheduler {
         } else if self.started_dependents(change) == 0 {
             None
         } else if self.started(change).any(|(_, record)| record.persist_count > 0) {
-            Some("results of the earlier output are kept in a data set or a detached job")
+            Some("results of the earlier output are kept in a dataset or a detached job")
         } else if entry.repetitions.get(&change.task.index).is_some_and(|count| *count >= REPETITIONS_MAX) {
             Some("its dependents have been repeated too often")
         } else if self.workers_protocol().is_some_and(|protocol| protocol < V11) {

@@ -324,7 +324,7 @@ impl Scheduler {
             && is_lost
             && workers_lost > 1
         {
-            *message = format!("in the last of {workers_lost} tries, {message}");
+            *message = format!("in the last of {workers_lost} attempts, {message}");
         }
         failure.cause = failure.cause.shortened();
         if failure.name.is_empty() || is_label(kind) {

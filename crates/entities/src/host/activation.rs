@@ -456,7 +456,11 @@ impl Runner {
         let merged = kept_fields.loadable(stored, |bytes| decodes(persistence, version, bytes)).merge_into(stored);
         let instance = decode(&merged)?;
         let entity = self.node.entity_id(self.ownership.type_index(), Arc::clone(&self.key));
-        tracing::warn!(%entity, ?error, "a field that another program has kept does not fit this one, and is left out");
+        tracing::warn!(
+            %entity,
+            ?error,
+            "a field that another build has stored does not fit this build, and is left out"
+        );
         Ok((instance, merged))
     }
 }

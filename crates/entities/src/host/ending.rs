@@ -209,9 +209,14 @@ impl Run {
             if matches!(error, EntityError::Failed(_)) {
                 return error;
             }
-            tracing::warn!(%entity, message_type = ?name, %error, "a post has failed for good, and its sender is told");
+            tracing::warn!(
+                %entity,
+                message_type = ?name,
+                %error,
+                "a post has failed permanently, and its sender is notified"
+            );
         } else {
-            tracing::error!(%entity, message_type = ?name, %error, "a message is set aside as a dead letter");
+            tracing::error!(%entity, message_type = ?name, %error, "a message is moved to the dead letters");
         }
         pending.is_dirty = true;
         if self.is_durable() {

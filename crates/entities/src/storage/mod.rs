@@ -189,7 +189,7 @@ impl TableStorage for RedbStorage {
             set_index(transaction, index)
         })?;
         if let Err(error) = self.compact_if_sparse(freed_bytes) {
-            tracing::warn!(path = %self.path.display(), %error, "the file of entities could not be shrunk");
+            tracing::warn!(path = %self.path.display(), %error, "the entity database could not be shrunk");
         }
         Ok(())
     }

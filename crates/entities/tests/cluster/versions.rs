@@ -86,7 +86,7 @@ async fn a_state_is_migrated_or_refused_but_never_reset() {
     );
     assert!(leader.deposit::<WithoutMigration>(1).await.unwrap_err().contains("`migrate` from version 1 failed"));
     assert_eq!(leader.deposit::<InCents>(0).await, Ok(700));
-    assert!(leader.deposit::<InEuros>(1).await.unwrap_err().contains("it has version 2, and this program knows 1"));
+    assert!(leader.deposit::<InEuros>(1).await.unwrap_err().contains("it has version 2, and this binary knows 1"));
     assert_eq!(leader.deposit::<InCents>(1).await, Ok(701));
 }
 

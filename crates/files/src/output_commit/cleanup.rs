@@ -185,8 +185,8 @@ pub fn cleanup_problem(error: &ClientError) -> String {
 /// The words in which every writer reports the files that it leaves after a failure.
 pub fn describe_new_files(count: usize, first: &str) -> String {
     match count {
-        1 => format!("1 new file could not be taken back ({first})"),
-        _ => format!("{count} new files could not be taken back (the first is {first})"),
+        1 => format!("1 new file could not be removed ({first})"),
+        _ => format!("{count} new files could not be removed (the first is {first})"),
     }
 }
 

@@ -61,8 +61,8 @@ impl ClientEnvironment {
         let unsupported = apply(cloud, &overrides.options, &mut Variables::new(&[]));
         if !unsupported.is_empty() {
             return Err(format!(
-                "storage_options has {}, which the engine does not support for {scheme}:// URLs, or not with that \
-                 value: leave it out, or read the files with dask.dataframe",
+                "storage_options has {}, which the SQL engine does not support for {scheme}:// URLs, or not with \
+                 that value: leave it out, or read the files with dask.dataframe",
                 unsupported.join(", ")
             ));
         }
@@ -130,7 +130,7 @@ pub(super) fn resolve(
     let unsupported = apply(cloud, &options, &mut variables);
     refuse_ignored_encryption(&unsupported)?;
     for name in unsupported {
-        tracing::warn!("fsspec's configuration has {name}, which the engine does not support, and ignores");
+        tracing::warn!("fsspec's configuration has {name}, which the SQL engine does not support, and ignores");
     }
     variables.set(CLIENT_SETTINGS, reference.map(|_| "true"));
     Ok(variables)

@@ -417,7 +417,7 @@ impl RangeReader {
                         .await?,
                 ),
             };
-            let mut chunk = open.next().await?.ok_or_else(|| transfer_error("the response ended too early"))?;
+            let mut chunk = open.next().await?.ok_or_else(|| transfer_error("the response was truncated"))?;
             let nbytes = chunk.len() as u64;
             // The response with a whole file also holds unwanted bytes.
             chunk.advance(self.remaining.start.saturating_sub(open.remaining.start).min(nbytes) as usize);

@@ -24,7 +24,7 @@ pub(super) enum PermanentError {
     GcsBucket,
     #[error("there is no such container: correct its name or that of the storage account, or create it")]
     Container,
-    #[error("the upload was given up, since its write has failed or was cancelled")]
+    #[error("the upload was aborted, since its write has failed or was cancelled")]
     Stopped,
 }
 

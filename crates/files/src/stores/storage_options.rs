@@ -89,8 +89,8 @@ pub(super) fn refuse_ignored_encryption(unsupported: &[String]) -> Result<(), St
         return Ok(());
     }
     Err(format!(
-        "fsspec's configuration has {}, which the engine does not support: use dask.dataframe, or for a customer's \
-         key in S3 set AWS_SSE_CUSTOMER_KEY_BASE64 instead",
+        "fsspec's configuration has {}, which the SQL engine does not support: use dask.dataframe, or for a \
+         customer's key in S3 set AWS_SSE_CUSTOMER_KEY_BASE64 instead",
         names.join(", ")
     ))
 }

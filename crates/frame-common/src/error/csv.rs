@@ -114,7 +114,8 @@ pub enum CsvTableError {
     },
     /// The given schema has another number of columns than a file.
     #[error(
-        "the schema has {expected} columns, but {path} has {found}; give a schema of the file's columns, in their order"
+        "the schema has {expected} columns, but {path} has {found}; provide a schema of the file's columns, in their \
+         order"
     )]
     ColumnCount {
         /// The file.

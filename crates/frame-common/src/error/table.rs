@@ -44,7 +44,7 @@ pub struct SkippedDataFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// No location was given.
-    #[error("a table needs at least one file: give its path")]
+    #[error("a table needs at least one file: pass its path")]
     NoLocation,
     /// There is no file at the location.
     #[error("there is no file at {location}, neither here nor on a worker")]

@@ -95,7 +95,7 @@ fn pull_up_obstacle(
         LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(Distinct::All(_))
             if is_lateral && conditions.iter().any(splits_groups) =>
         {
-            Some("DISTINCT or a grouping, by another condition than an equality")
+            Some("DISTINCT or GROUP BY, by another condition than an equality")
         }
         LogicalPlan::Distinct(Distinct::On(distinct)) => {
             let keys = distinct.on_expr.iter().filter_map(Expr::try_as_col).collect();

@@ -139,7 +139,7 @@ impl Rewriter for ParameterBinder<'_> {
         let name = placeholder.get(1..).unwrap_or_default();
         let value = self.values.get(name).ok_or_else(|| {
             plan_datafusion_err!(
-                "placeholder {placeholder} has no value: give a list for ? and $1, or a dict for $name"
+                "placeholder {placeholder} has no value: pass a list for ? and $1, or a dict for $name"
             )
         })?;
         self.unused.remove(name);

@@ -84,22 +84,22 @@ impl Distribution {
     pub fn check(self) -> Result<(), KernelError> {
         let problem = match self {
             Distribution::Gamma { shape } if !(shape >= 0.0 && shape.is_finite()) => {
-                format!("the shape of a gamma distribution is {shape}: give a number that is not negative")
+                format!("the shape of a gamma distribution is {shape}: use a number that is not negative")
             }
             Distribution::Integers { low, high } if low >= high => {
                 format!("there are no integers from {low} to below {high}: the upper bound must exceed the lower one")
             }
             Distribution::Poisson { mean } if !(0.0..=POISSON_MAX).contains(&mean) => {
-                format!("the mean of a Poisson distribution is {mean}: give a number from 0 to {POISSON_MAX:e}")
+                format!("the mean of a Poisson distribution is {mean}: use a number from 0 to {POISSON_MAX:e}")
             }
             Distribution::Binomial { trials, .. } if trials < 0 => {
-                format!("a binomial distribution has {trials} trials: give a number that is not negative")
+                format!("a binomial distribution has {trials} trials: use a number that is not negative")
             }
             Distribution::Binomial { chance, .. } if !(0.0..=1.0).contains(&chance) => {
-                format!("the probability of a binomial distribution is {chance}: give a number from 0 to 1")
+                format!("the probability of a binomial distribution is {chance}: use a number from 0 to 1")
             }
             Distribution::Geometric { chance } if !(chance > 0.0 && chance <= 1.0) => {
-                format!("the probability of a geometric distribution is {chance}: give a number above 0, up to 1")
+                format!("the probability of a geometric distribution is {chance}: use a number above 0, up to 1")
             }
             _ => return Ok(()),
         };

@@ -56,7 +56,7 @@ impl MetadataFile {
         }
         literal.transpose()?;
         Err(LakeError::NoSnapshot(format!(
-            "the metadata_file {location} does not exist: give the catalog's metadata_location, or a name in metadata/"
+            "the metadata_file {location} does not exist: pass the catalog's metadata_location, or a name in metadata/"
         )))
     }
 

@@ -53,7 +53,7 @@ pub(super) async fn health(State(server): State<Arc<ServerState>>) -> Response {
 
 pub(super) async fn ready(State(server): State<Arc<ServerState>>) -> Response {
     let source = server.watcher.source();
-    let no_leader = source.status().leader.is_none().then(|| "nobody leads the cluster".to_owned());
+    let no_leader = source.status().leader.is_none().then(|| "the cluster has no leader".to_owned());
     probe_response("ready\n", no_leader.or_else(|| source.not_ready()))
 }
 
@@ -153,7 +153,7 @@ pub(super) async fn task(
     let Some((job, index)) = numbers else {
         return Ok(error_response(
             StatusCode::BAD_REQUEST,
-            "this is not a task's id: write it as JOB.INDEX, such as 7.12",
+            "this is not a task id: write it as JOB.INDEX, such as 7.12",
         ));
     };
     Ok(Json(explain(&server.watcher, TaskId::new(JobId(job), index)).await?).into_response())

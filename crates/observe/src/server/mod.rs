@@ -58,7 +58,7 @@ pub struct DashboardConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum DashboardError {
     /// The address cannot be used.
-    #[error("the dashboard cannot listen on {addr}: {source}; give another --dashboard-address")]
+    #[error("the dashboard cannot listen on {addr}: {source}; pass another --dashboard-address")]
     Listen {
         /// The address.
         addr: SocketAddr,
@@ -224,7 +224,7 @@ async fn authenticate(
         AccessDecision::CrossSite => return error_response(StatusCode::FORBIDDEN, "cross-site requests are refused"),
         AccessDecision::UnknownHost => return error_response(StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE),
         AccessDecision::NoToken => format!(
-            "give the token: `{} dashboard` prints a link with it, and Python has `client.dashboard_link`",
+            "a token is required: `{} dashboard` prints a link with it, and Python has `client.dashboard_link`",
             command_name()
         ),
         AccessDecision::WrongToken => {

@@ -94,7 +94,7 @@ impl fmt::Display for OverLimit {
             None => write!(f, ": split the work into smaller parts, or give workers a larger memory limit"),
             Some(error) => write!(
                 f,
-                ", and spilling to disk failed: {error}; give a --spill-directory with more space, a larger \
+                ", and spilling to disk failed: {error}; pass a --spill-directory with more space, a larger \
                  --spill-limit, or a larger --memory-limit"
             ),
         }

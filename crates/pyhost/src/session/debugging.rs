@@ -47,7 +47,7 @@ async fn restart(cluster: &Cluster, node: Option<NodeId>) -> &'static str {
 
 fn nodes_of(cluster: &Cluster, ids: &[String]) -> Result<Vec<Option<NodeId>>, String> {
     if cluster.mesh().access() == Access::Viewer {
-        return Err("a viewer's ticket gives no access to Python processes: ask for a client's ticket".to_owned());
+        return Err("a viewer ticket gives no access to Python processes: ask for a client ticket".to_owned());
     }
     let workers = cluster.worker_infos();
     Ok(ids.iter().map(|id| workers.iter().map(|worker| worker.node).find(|node| node.hex() == *id)).collect())

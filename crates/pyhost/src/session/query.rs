@@ -120,8 +120,8 @@ pub(crate) fn no_sql_reason() -> Option<String> {
 fn no_sql_advice() -> String {
     let program = std::env::current_exe().unwrap_or_default();
     format!(
-        "{} was built without SQL: install the full program with `pip install \"./python[dask,sql]\"` in the clone, \
-         or name one in STARLING_PROGRAM",
+        "{} was built without SQL: install the full build with `pip install \"./python[dask,sql]\"` in the clone, or \
+         name one in STARLING_PROGRAM",
         program.display()
     )
 }

@@ -29,7 +29,7 @@ pub enum TableError {
     #[error("node {0} may vote, and does not answer")]
     NoAnswer(NodeId),
     /// This node no longer leads in the term. A write may still be committed.
-    #[error("this node does not lead the quorum")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// A row fails its checksum, and no other member has sent an intact copy.
     #[error("{0}, and no other node has an intact copy")]

@@ -95,7 +95,11 @@ impl HostedActor {
         self.status.cut();
         if !self.is_drained() {
             let (actor, messages) = (&*self.status.name, self.unsettled());
-            tracing::warn!(actor, messages, "an actor has not finished in time: queued and running handlers are cut");
+            tracing::warn!(
+                actor,
+                messages,
+                "an actor has not finished in time: queued and running handlers are cancelled"
+            );
             let may_block_itself = self.drain.is_awaited.load(Ordering::Acquire);
             if !may_block_itself && timeout_at(deadlines.blocked, self.send_barrier()).await.is_err() {
                 tracing::warn!(actor, "a handler still blocks its actor, which is abandoned");

@@ -32,7 +32,7 @@ def test_the_banner_has_a_client_and_a_worker_that_work(lab: Lab) -> None:
 
 def test_commands_that_watch_use_the_only_local_cluster(lab: Lab) -> None:
     ash, birch = lab.add("ash", "birch")
-    assert "no cluster is named" in ash.starling("status").fails()
+    assert "no cluster is specified" in ash.starling("status").fails()
     secret = ash.write("elsewhere", secrets.token_hex(32))
     secret.chmod(0o600)
     ash.starling("--role", "scheduler", "--secret-file", "elsewhere").ready()
@@ -42,8 +42,8 @@ def test_commands_that_watch_use_the_only_local_cluster(lab: Lab) -> None:
     assert "is not known" in ash.starling("explain", "1.2").succeeds()
     assert "ash leads" in ash.starling("top", "--lines", "1").succeeds()
     assert f"http://{FIRST}:8787/#token=" in ash.starling("dashboard").succeeds()
-    assert "no cluster is named" in ash.starling("retire", "ash").fails()
-    assert "no cluster is named" in birch.starling("status").fails()
+    assert "no cluster is specified" in ash.starling("retire", "ash").fails()
+    assert "no cluster is specified" in birch.starling("status").fails()
     second = ash.starling("--role", "scheduler", "--listen", "0.0.0.0:9000").ready()
     assert "several run on this machine" in ash.starling("status").fails()
     second.kill()

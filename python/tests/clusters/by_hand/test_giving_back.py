@@ -67,7 +67,7 @@ def test_a_voter_is_retired_while_another_is_dead(lab: Lab) -> None:
 def test_the_only_node_that_may_lead_is_retired_only_with_all_others(lab: Lab) -> None:
     ash, birch = lab.add("ash", "birch")
     first, worker = lab.usual_command(ash).ready(), birch.join("--role", "worker", "--death-timeout", "2min").ready()
-    assert "no other node that may lead" in retire(birch, "ash").fails()
+    assert "no other leader-eligible node" in retire(birch, "ash").fails()
     assert ash.live_voters() == {"ash"}
     retire(birch, "ash", "birch").succeeds()
     assert [first.exit_code(), worker.exit_code()] == [0, 0]

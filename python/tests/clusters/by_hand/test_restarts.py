@@ -25,7 +25,7 @@ def id_of(node: Process) -> str:
 
 
 def advised_directory(node: Process) -> str:
-    return re.findall(r"--data-dir (\S+) resumes it", node.line_with("passed over"))[0]
+    return re.findall(r"--data-dir (\S+) resumes it", node.line_with("skipped the data directory"))[0]
 
 
 def has_one_leader(machines: list[Machine]) -> bool:
@@ -97,7 +97,7 @@ def test_a_waiting_voter_ends_with_its_death_timeout_or_a_refusal(lab: Lab) -> N
         node.kill()
     assert "--death-timeout" in birch.join("--death-timeout", "2s").fails()
     # Its directory has not recorded this address.
-    assert "give it --death-timeout" in birch.starling("--join", f"{FIRST}:9").fails()
+    assert "pass --death-timeout" in birch.starling("--join", f"{FIRST}:9").fails()
     wrong = {"STARLING_SECRET": secrets.token_hex(32)}
     waiting = birch.join(**wrong).says("waiting for")
     lab.usual_command(ash).says("waiting for")

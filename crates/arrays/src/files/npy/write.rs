@@ -52,7 +52,7 @@ impl AnyArray {
         if is_url(path) {
             return Err(file_error(
                 path,
-                "an .npy file can only be written to a path: write a Zarr array there, by to_zarr",
+                "an .npy file can only be written to a path: write a Zarr array there, with to_zarr",
             ));
         }
         let (dtype, shape) = (node.dtype, node.shape());

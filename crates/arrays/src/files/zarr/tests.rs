@@ -241,7 +241,7 @@ async fn a_default_fill_value_masks_nothing_and_wrong_metadata_is_named() {
     assert_eq!(array.compute_chunk().await.unwrap(), Chunk::new::<u8>(&[4], vec![0, 1, 255, 0]).unwrap());
 
     let error = array.to_zarr_with_dimensions(path, &["x", "y"], ZarrOptions::default()).await.unwrap_err();
-    assert!(error.to_string().contains("give one name for each axis"), "{error}");
+    assert!(error.to_string().contains("pass one name for each axis"), "{error}");
     for name in ["scale_factor", "missing_value"] {
         fs::write(directory.path().join(".zattrs"), json!({ name: "unknown" }).to_string()).unwrap();
         let error = decode().await.unwrap_err().to_string();

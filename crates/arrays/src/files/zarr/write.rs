@@ -78,7 +78,7 @@ impl AnyArray {
         if dimensions.len() != self.ndim() {
             let shape = node.shape();
             let reason =
-                format!("dimensions {dimensions:?} do not fit the shape {shape:?}: give one name for each axis");
+                format!("dimensions {dimensions:?} do not fit the shape {shape:?}: pass one name for each axis");
             return Err(file_error(path, reason));
         }
         let target = root_of(path);
@@ -138,7 +138,7 @@ fn chunk_shape(node: &Node, chunks: Option<&[usize]>) -> Result<Dims, String> {
         if chunks.len() != shape.len() {
             let axes = shape.len();
             return Err(format!(
-                "chunks {chunks:?} do not fit the shape {shape:?}: give {axes} lengths, 0 for a whole axis"
+                "chunks {chunks:?} do not fit the shape {shape:?}: pass {axes} lengths, 0 for a whole axis"
             ));
         }
         let lengths = chunks.iter().zip(&shape).map(|(chunk, len)| if *chunk == 0 { *len } else { *chunk.min(len) });

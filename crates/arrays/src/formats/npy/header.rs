@@ -55,7 +55,7 @@ pub(crate) fn header_range(prefix: &[u8; PREFIX_LEN]) -> Result<Range<usize>, St
     let (start, len) = match major {
         1 => (10, u16::from_le_bytes([a, b]).into()),
         2 | 3 => (12, u32::from_le_bytes([a, b, c, d]) as usize),
-        other => return Err(format!("version {other} of the format is not known: save the array again by np.save")),
+        other => return Err(format!("version {other} of the format is not known: save the array again with np.save")),
     };
     if len > HEADER_BYTES_MAX {
         return Err(format!("the header would have {len} bytes, so the file is damaged: copy it again"));
@@ -86,7 +86,8 @@ impl Header {
         let (dtype, is_swapped) = parse_descr(descr).ok_or_else(|| {
             let supported = TYPE_CODES.map(|(dtype, _)| dtype.name()).join(", ");
             format!(
-                "elements of type {descr:?} cannot be read: convert them by astype to one of {supported}, and save them"
+                "elements of type {descr:?} cannot be read: convert them with astype to one of {supported}, and save \
+                 them"
             )
         })?;
         let lengths = shape.iter().map(|len| if let Literal::Number(len) = len { Some(*len) } else { None });

@@ -108,7 +108,7 @@ impl ZarrStorage {
             ByteRange::Suffix(len) => size.checked_sub(*len).map(|start| start..size),
         });
         let bounds = bounds.collect::<Option<Vec<_>>>();
-        bounds.map(Some).ok_or_else(|| StorageError::Other(format!("{path} ends too early")))
+        bounds.map(Some).ok_or_else(|| StorageError::Other(format!("{path} is truncated")))
     }
 }
 

@@ -106,7 +106,7 @@ pub(crate) fn put(options: &PutFileOptions) -> Result<(), CliError> {
             parts.push(format!("copied to {}", put.copied.join(", ")));
         }
         if !put.had.is_empty() {
-            parts.push(format!("there already on {}", put.had.join(", ")));
+            parts.push(format!("already present on {}", put.had.join(", ")));
         }
         print(format_args!("{} ({} bytes): {}", put.path, put.size, parts.join("; ")))
     })
@@ -156,11 +156,11 @@ pub(crate) fn data(options: &DataOptions) -> Result<(), CliError> {
             eprint_line(format_args!("{}", sets::summary(&report)));
         }
         if is_viewer(&connect_options) {
-            eprint_line(format_args!("files are not listed for a viewer ticket, since that runs tasks"));
+            eprint_line(format_args!("files are not listed for a viewer ticket, since listing them runs tasks"));
             return Ok(());
         }
         if !has_leader(&addrs, &connect_options).await? {
-            eprint_line(format_args!("files are not listed while nobody leads"));
+            eprint_line(format_args!("files are not listed while there is no leader"));
             return Ok(());
         }
         files(options, "*", has_sets).await

@@ -53,7 +53,7 @@ pub(super) fn summary(report: &DataReport) -> String {
 pub(super) fn partitions(report: &DataReport, output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => report.sets.iter().map(|set| Ok(json(report, set)? + "\n")).collect(),
-        ListFormat::Table if report.sets.is_empty() => Ok("there are no data sets\n".to_owned()),
+        ListFormat::Table if report.sets.is_empty() => Ok("there are no datasets\n".to_owned()),
         ListFormat::Table => Ok(format_table(report)),
     }
 }
@@ -219,7 +219,7 @@ beta holds 12 more small outputs that are not listed
     #[test]
     fn an_empty_data_set_list_prints_a_message_or_no_json() {
         let empty = DataReport { sets: Vec::new(), left_out: BTreeMap::new(), ..report() };
-        assert_eq!(partitions(&empty, ListFormat::Table).unwrap(), "there are no data sets\n");
+        assert_eq!(partitions(&empty, ListFormat::Table).unwrap(), "there are no datasets\n");
         assert_eq!(partitions(&empty, ListFormat::Json).unwrap(), "");
     }
 }

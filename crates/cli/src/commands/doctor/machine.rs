@@ -58,8 +58,8 @@ impl Machine {
             Some(files) if files < OPEN_FILES_MIN => Finding::error(
                 "open files",
                 format!(
-                    "a node on {name} may open only {files} files: raise the limit by `ulimit -Hn`, LimitNOFILE of the \
-                     service or --ulimit nofile of the container"
+                    "a node on {name} may open only {files} files: raise the limit with `ulimit -Hn`, LimitNOFILE of \
+                     the service or --ulimit nofile of the container"
                 ),
             ),
             Some(files) => Finding::ok("open files", format!("a node on {name} may open {files}")),
@@ -77,7 +77,7 @@ impl Machine {
         findings.extend(self.disks.iter().map(|(directory, free)| {
             let size = units::bytes(*free);
             if *free < DISK_MIN {
-                let remedy = "free some disk space, or give another --spill-directory or --data-dir";
+                let remedy = "free some disk space, or pass another --spill-directory or --data-dir";
                 Finding::error("disk", format!("{name} has only {size} left for {directory}: {remedy}"))
             } else {
                 Finding::ok("disk", format!("{name} has {size} left for {directory}"))

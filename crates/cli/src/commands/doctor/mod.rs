@@ -109,7 +109,7 @@ async fn cluster_findings(options: &DoctorOptions, local_machine: &Machine, pyth
     let (addrs, connect_options) = match resolve_connection(&options.connection, FILE_TIMEOUT).await {
         Ok(found) => found,
         Err(CliError::NoCluster) => {
-            return vec![Finding::note("cluster", "none is named: --join ADDRESS checks one, too")];
+            return vec![Finding::note("cluster", "no cluster is specified: pass --join ADDRESS to check one")];
         }
         Err(error) => return vec![Finding::error("cluster", error.to_string())],
     };
@@ -168,7 +168,7 @@ async fn probe_workers(
 ) -> Result<Vec<Finding>, CliError> {
     let workers = cluster.settled_workers().await?;
     if workers.is_empty() {
-        let text = format!("there are none: start one by `{} --join ADDRESS`", command_name());
+        let text = format!("there are none: start one with `{} --join ADDRESS`", command_name());
         return Ok(vec![Finding::note("workers", text)]);
     }
     let mut findings = vec![python::versions(&workers)];
@@ -176,8 +176,10 @@ async fn probe_workers(
     let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
         Ok(listener) => Some(listener),
         Err(error) => {
-            let text =
-                format!("a node cannot listen on port {port}: {error}; stop the program there, or take another port");
+            let text = format!(
+                "a node cannot listen on port {port}: {error}; stop the program that uses the port, or choose \
+                     another port"
+            );
             findings.push(Finding::error("ports here", text));
             None
         }
@@ -236,8 +238,8 @@ impl Answer {
         findings.retain(|finding| !finding.is_ok());
         if let Some(local_addr) = local_addr.filter(|_| !self.has_connected) {
             let text = format!(
-                "{name} cannot connect to {local_addr}, so data is relayed: give nodes here a port by --listen, and open it \
-                 in the firewall"
+                "{name} cannot connect to {local_addr}, so data is relayed: give nodes here a port with --listen, \
+                 and open that port in the firewall"
             );
             findings.push(Finding::note("ports here", text));
         }
@@ -246,7 +248,7 @@ impl Answer {
         if ahead_us.max(behind_us) > CLOCK_TOLERANCE_US {
             let (skew, direction) = if ahead_us > 0 { (ahead_us, "ahead of") } else { (behind_us, "behind") };
             let skew = units::duration(skew);
-            let remedy = "set both by NTP, as `timedatectl set-ntp true` does";
+            let remedy = "synchronize both clocks with NTP, as `timedatectl set-ntp true` does";
             let text = format!("the clock of {name} is {skew} {direction} this one: {remedy}");
             findings.push(Finding::error("clock", text));
         }
@@ -258,11 +260,14 @@ impl Answer {
         let (remote, mut findings) = (&self.machine, Vec::new());
         if remote.version != local_machine.version {
             let text =
-                format!("{name} runs {}, this is {}: upgrade the earlier one", remote.version, local_machine.version);
+                format!("{name} runs {}, this is {}: upgrade the older one", remote.version, local_machine.version);
             findings.push(Finding::note("versions", text));
         }
         if remote.tasks != local_machine.tasks {
-            let text = format!("{name} runs a program with other tasks than this one, and gets only those that it has");
+            let text = format!(
+                "{name} runs a binary with different tasks than this one, and receives only the tasks that its \
+                 binary contains"
+            );
             findings.push(Finding::note("tasks", text));
         }
         findings

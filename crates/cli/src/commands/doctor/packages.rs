@@ -27,7 +27,10 @@ struct PythonFinding {
 /// The findings about the interpreter that a worker on this machine would use.
 pub(super) async fn findings(python: Option<&Path>) -> Vec<Finding> {
     let Some(python) = python else {
-        return vec![Finding::note("python", "none is named: --python PATH checks an interpreter and its packages")];
+        return vec![Finding::note(
+            "python",
+            "no interpreter is specified: pass --python PATH to check an interpreter and its packages",
+        )];
     };
     // Nothing else runs on this thread meanwhile.
     if let Err(error) = Interpreter::probe(python.to_owned()) {
@@ -66,7 +69,7 @@ impl PythonFinding {
         let subject = ["patch", "engine"].into_iter().find(|known| *known == self.subject).unwrap_or("python");
         match self.verdict.as_str() {
             "ok" if subject == "engine" && !has_sql => {
-                Finding::note(subject, "off for data frames, since this program has no SQL: install the full program")
+                Finding::note(subject, "off for data frames, since this binary has no SQL: install the full build")
             }
             "ok" => Finding::ok(subject, self.text),
             "WRONG" => Finding::error(subject, self.text),

@@ -47,7 +47,9 @@ pub(super) async fn findings(cluster: &Cluster, python: Option<&Path>) -> Vec<Fi
     let mut findings = compare(local.as_ref(), &answered);
     if !silent.is_empty() {
         let names = abbreviate_names(&silent);
-        let text = format!("those of {names} are not known: upgrade them, or compare with a client's get_versions()");
+        let text = format!(
+            "the packages of {names} are unknown: upgrade these workers, or compare with a client's get_versions()"
+        );
         findings.push(Finding::note("packages", text));
     }
     findings

@@ -173,7 +173,7 @@ fn table_hint(table: &str, names: &SessionNames) -> String {
     let tables = names.tables.keys().map(String::as_str);
     match (nearest(table, tables.clone()), names.tables.is_empty()) {
         (Some(suggestion), _) => format!("hint: did you mean {suggestion}?"),
-        (None, true) => "hint: there are no tables: give --table NAME=PATH, or CREATE EXTERNAL TABLE".to_owned(),
+        (None, true) => "hint: there are no tables: pass --table NAME=PATH, or CREATE EXTERNAL TABLE".to_owned(),
         (None, false) => format!("note: the tables are {}", tables.collect::<Vec<_>>().join(", ")),
     }
 }

@@ -157,11 +157,11 @@ pub(crate) enum SqlError {
     TableArg(#[from] TableArgError),
     #[error("table {name}: {source}")]
     Table { name: String, source: FrameError },
-    #[error("--workers 0 would run nothing: give at least 1")]
+    #[error("--workers 0 would run nothing: use at least 1")]
     NoWorkers,
-    #[error("parquet cannot go to standard output: give --output-file FILE.parquet")]
+    #[error("parquet cannot go to standard output: pass --output-file FILE.parquet")]
     ParquetToStandardOutput,
-    #[error("--escape-formulas is for CSV: give --output csv, or --output-file FILE.csv")]
+    #[error("--escape-formulas is for CSV: pass --output csv, or --output-file FILE.csv")]
     FormulasWithoutCsv,
     #[error("--output-file needs statements: give a query, or --file QUERIES.sql")]
     ShellToFile,
@@ -547,7 +547,7 @@ mod tests {
     fn zero_workers_is_a_usage_error() {
         let error = options(&["SELECT 1", "--workers", "0"]).input().unwrap_err();
         assert!(error.is_usage());
-        assert_eq!(error.to_string(), "--workers 0 would run nothing: give at least 1");
+        assert_eq!(error.to_string(), "--workers 0 would run nothing: use at least 1");
     }
 
     #[test]

@@ -84,13 +84,13 @@ pub(crate) enum SshError {
     LineBreak(String),
     #[error("invalid worker options: {0}")]
     WorkerOptions(String),
-    #[error("ssh could not be started: {0}; install the client of OpenSSH")]
+    #[error("ssh could not be started: {0}; install the OpenSSH client")]
     NoSsh(#[source] std::io::Error),
-    #[error("this program could not be read for upload: {0}; name one on the machines with --program PATH")]
+    #[error("this binary could not be read for upload: {0}; name a binary on the machines with --program PATH")]
     ReadExecutable(#[source] std::io::Error),
     #[error(
-        "{host} has a different platform ({remote}) than this program ({local}): build the program for it, and name it \
-         with --program PATH"
+        "{host} has a different platform ({remote}) than this binary ({local}): build a binary for that platform, \
+         and name it with --program PATH"
     )]
     PlatformMismatch { host: String, remote: String, local: String },
     #[error("{host}: {source}")]

@@ -116,7 +116,7 @@ impl ProgramCopy {
         if found.lines().any(|line| line == HAS_COPY_MARKER) {
             return Ok(());
         }
-        eprint_line(format_args!("{host}: copying the program, {} MB", size.div_ceil(1_000_000)));
+        eprint_line(format_args!("{host}: copying the binary, {} MB", size.div_ceil(1_000_000)));
         // A truncated upload has the wrong size, and is never renamed. Hosts may share the home directory.
         let upload_script = format!(
             "umask 077; part={CACHE_DIR}/.{name}.$(uname -n).$$; mkdir -p {CACHE_DIR} && cat > \"$part\" && \

@@ -87,8 +87,8 @@ pub(super) fn exit_reason(status: Option<ExitStatus>, last_line: &str) -> String
     // The shell could not find the program, or the loader could not find a library.
     if matches!(code, Some(126 | 127)) || last_line.contains("GLIBC") {
         return format!(
-            "{last_line}: the program does not run on that machine; build it there, or for its system, and name it with --program \
-             PATH"
+            "{last_line}: the binary does not run on that machine; build it there, or for its system, and name it \
+             with --program PATH"
         );
     }
     match (last_line, status) {

@@ -117,8 +117,8 @@ impl StatusView {
         match (&self.leader, present < workers) {
             (Some(_), false) => None,
             (Some(_), true) => Some(format!("the cluster has {present} of {workers} workers")),
-            (None, false) => Some("nobody leads the cluster".to_owned()),
-            (None, true) => Some(format!("nobody leads the cluster, and it has {present} of {workers} workers")),
+            (None, false) => Some("the cluster has no leader".to_owned()),
+            (None, true) => Some(format!("the cluster has no leader, and has {present} of {workers} workers")),
         }
     }
 
@@ -135,7 +135,7 @@ impl StatusView {
         // Writing to a string does not fail.
         let _ = match &self.leader {
             Some(leader) => writeln!(text, "{} leads, in term {}", sanitize(leader), self.term),
-            None => writeln!(text, "nobody leads; the last term is {}", self.term),
+            None => writeln!(text, "there is no leader; the last term is {}", self.term),
         };
         let voters = self.voters.iter().map(|voter| {
             let is_connected = self.members.iter().any(|member| member.name == voter.name);
@@ -227,14 +227,14 @@ losses:
     #[test]
     fn workers_without_a_leader_are_not_enough() {
         let view = StatusView { leader: None, ..view() };
-        assert_eq!(view.missing(1).as_deref(), Some("nobody leads the cluster"));
+        assert_eq!(view.missing(1).as_deref(), Some("the cluster has no leader"));
     }
 
     #[test]
     fn problems_precede_fault_tolerance_and_a_missing_leader_is_reported() {
         let view = StatusView { leader: None, problems: vec!["no quorum\u{7}".to_owned()], ..view() };
         let output_text = view.text(ListFormat::Table).unwrap();
-        assert!(output_text.starts_with("nobody leads; the last term is 7\n"), "{output_text}");
+        assert!(output_text.starts_with("there is no leader; the last term is 7\n"), "{output_text}");
         assert!(
             output_text.ends_with("\nproblems:\n  no quorum\u{fffd}\n\nlosses:\n  gamma is down\n"),
             "{output_text}"
@@ -263,7 +263,7 @@ losses:
         assert_eq!((&view.leader, view.term, view.cannot_survive.len()), (&None, 7, 0));
         let output_text = view.text(ListFormat::Table).unwrap();
         assert!(
-            output_text.starts_with("nobody leads; the last term is 7\nvoters: not known to this node"),
+            output_text.starts_with("there is no leader; the last term is 7\nvoters: not known to this node"),
             "{output_text}"
         );
         status.members.push(MemberStatus { node: NodeId([1; 32]), name: "alpha".to_owned(), ..member });

@@ -143,8 +143,7 @@ fn line(overview: &Overview) -> String {
     let failed: u64 = counts().map(|counts| counts.outcomes.failed).sum();
     let memory = units::bytes(workers().map(|worker| worker.memory).sum());
     let on_disk = units::bytes(workers().map(|worker| worker.on_disk).sum());
-    let leader =
-        overview.cluster.leader.as_deref().map_or("nobody leads".to_owned(), |leader| format!("{leader} leads"));
+    let leader = overview.cluster.leader.as_deref().map_or("no leader".to_owned(), |leader| format!("{leader} leads"));
     format!(
         "{leader}, workers {}, busy {busy:.0}/{threads}, {rate:.0} tasks/s, {remaining} left, {failed} failed, {memory} in \
          memory, {on_disk} on disk",

@@ -415,9 +415,9 @@ async fn publishing_waits_for_acceptance_and_preserves_task_order() {
     client.lock().queue.push_back(Queued::Message(message.clone().into()));
     super::resume(&client, Vec::new());
     assert_eq!(queued_messages(&client), [message]);
-    reply_done(&client, token, "data set x is kept already: forget it first");
+    reply_done(&client, token, "dataset x is kept already: forget it first");
     let error = publishing.await.unwrap().unwrap_err();
-    assert_eq!(error.to_string(), "it is not kept: data set x is kept already: forget it first");
+    assert_eq!(error.to_string(), "it is not kept: dataset x is kept already: forget it first");
 }
 
 #[tokio::test]

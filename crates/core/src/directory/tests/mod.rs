@@ -508,7 +508,7 @@ fn stop_by_name_retries_until_the_ledger_commits() {
     env.advance_time(1_000_000);
     assert_eq!(env.answers.values().last(), Some(&Answer::Done));
     assert!(env.holders("a").is_empty() && env.ledger.is_empty());
-    for (name, problem) in [("a", "no actor of the name a is spawned"), ("b", "registered by its node")] {
+    for (name, problem) in [("a", "no actor named a is spawned"), ("b", "registered by its node")] {
         env.claim(1, "b");
         let answer = env.ask(0, Ask::Stop(name.to_owned()));
         assert!(matches!(&answer, Some(Answer::Problem(text)) if text.contains(problem)), "{answer:?}");

@@ -159,5 +159,8 @@ fn explain_reports_the_other_states() {
     assert_eq!(why(&env, 99), Why::Forgotten);
     env.take();
     env.client(0, FromClient::Explain { token: 9, task: task(99) });
-    env.expect(&["c0 < explained: task 0.99 is not known: it was never submitted, or everybody who held its result has released it"]);
+    env.expect(&[
+        "c0 < explained: task 0.99 is not known: it was never submitted, or all clients that held its result have \
+         released it",
+    ]);
 }

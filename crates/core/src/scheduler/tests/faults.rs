@@ -88,7 +88,7 @@ fn task_that_kills_workers_is_marked_as_erred() {
         });
     }
     env.lose(ALLOWED_FAILURES + 1);
-    let text = "task work (0.0) was given up: 3 workers were lost while they ran it";
+    let text = "task work (0.0) failed permanently: 3 workers were lost while running it";
     env.expect(&["c0 < gone 3", &format!("c0 < failed 1: {text}")]);
     assert_eq!(env.scheduler.failure(task(1)).unwrap().cause, FailureCause::WorkersLost { count: 3 });
 }
@@ -327,7 +327,7 @@ fn process_death_reruns_the_task_like_a_lost_worker() {
         env.expect(&[&format!("w1 < compute 0#{}", attempt + 1)]);
     }
     env.end_process(1, 0, ALLOWED_FAILURES + 1);
-    let text = "task work (0.0) on node 010101010101 was given up: in the last of 3 tries, it was killed";
+    let text = "task work (0.0) on node 010101010101 failed permanently: in the last of 3 attempts, it was killed";
     env.expect(&[&format!("c0 < failed 0: {text}")]);
 }
 

@@ -33,18 +33,18 @@ fn kept_outputs_are_listed_immediately_with_their_partitions() {
         commit_entries(env);
     });
     env.tick_after(TICK);
-    env.expect(&["w2 < list 1 (0 of data set a) (2 of data set a) (0 of data set b)"]);
+    env.expect(&["w2 < list 1 (0 of dataset a) (2 of dataset a) (0 of dataset b)"]);
     env.tick_after(TICK);
     env.expect(&[]);
     env.discarding_effects(|env| env.finish(1, 2, 1));
     env.tick_after(TICK);
-    env.expect(&["w1 < list 2 (1 of data set a)"]);
+    env.expect(&["w1 < list 2 (1 of dataset a)"]);
     env.discarding_effects(|env| {
         env.client(0, FromClient::Forget { token: 6, name: KeptName::DataSet("a".to_owned()) });
         commit_entries(env);
     });
     env.tick_after(TICK);
-    env.expect(&["w1 < list 2", "w2 < list 1 (0 of data set b)"]);
+    env.expect(&["w1 < list 2", "w2 < list 1 (0 of dataset b)"]);
 }
 
 #[test]
@@ -117,5 +117,5 @@ fn kept_outputs_are_listed_again_after_a_failover() {
         env.input(Input::ClientLost { client: ClientId(0) });
     });
     env.tick_after(TICK);
-    env.expect(&["w1 < list 0 (1 of data set a)", "w2 < list 1 (0 of data set a)"]);
+    env.expect(&["w1 < list 0 (1 of dataset a)", "w2 < list 1 (0 of dataset a)"]);
 }

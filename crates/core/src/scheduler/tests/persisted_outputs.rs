@@ -152,18 +152,18 @@ fn invalid_keep_is_rejected() {
     keep(&mut env, 1, data_set("a"), &[0]);
     keep(&mut env, 0, data_set("a"), &[1]);
     env.expect(&[
-        "c0 < done: 0 moveddata set a names a task that job 0 does not have",
-        "c0 < done: 0 movedthe name of a data set has 1 to 256 bytes",
+        "c0 < done: 0 moveddataset a names a task that job 0 does not have",
+        "c0 < done: 0 movedthe name of a dataset has 1 to 256 bytes",
         "c0 < done: 0 movedjob 3 is not job 0",
         "c1 < done: 0 movedjob 0 belongs to another client",
-        "c0 < done: 0 movedthe task graph of data set a is larger than 8388608 bytes: scatter large arguments",
+        "c0 < done: 0 movedthe task graph of dataset a is larger than 8388608 bytes: scatter large arguments",
     ]);
     assert!(commit_entries(&mut env).is_empty());
     keep(&mut env, 0, data_set("a"), &[0]);
     commit_entries(&mut env);
     env.expect(&["c0 < done: 0 moved"]);
     keep(&mut env, 0, data_set("a"), &[0, 1]);
-    env.expect(&["c0 < done: 0 moveddata set a is kept already: forget it first"]);
+    env.expect(&["c0 < done: 0 moveddataset a is kept already: forget it first"]);
     // A repeated request is not a mistake, as the first answer may have been lost with a connection.
     keep(&mut env, 0, data_set("a"), &[0]);
     env.expect(&["c0 < done: 0 moved"]);
@@ -294,7 +294,7 @@ fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
         "w1 < compute 4#t1.1 (2@1)",
         "c1 < finished 2: 10 bytes at 1",
         "c1 < kept: Some([TaskId(0.2)])",
-        "c1 < done: 0 movedthere is no data set b",
+        "c1 < done: 0 movedthere is no dataset b",
     ]);
     // Value 3 is lost, and task 5 fails because of it.
     assert_eq!((env.state(1), env.state(5)), (TaskState::Released, TaskState::Erred));

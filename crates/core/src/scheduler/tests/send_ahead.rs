@@ -88,7 +88,7 @@ fn lost_worker_counts_only_against_tasks_that_may_have_run() {
     env.lose(3);
     let lines = env.take();
     // Task 0 lost three workers, which is one too many. Task 1 failed because of task 0, not by itself.
-    let given_up: Vec<&String> = lines.iter().filter(|line| line.contains("was given up")).collect();
+    let given_up: Vec<&String> = lines.iter().filter(|line| line.contains("failed permanently")).collect();
     assert_eq!(given_up.len(), 2, "{lines:?}");
     assert!(given_up.iter().all(|line| line.contains("task work (0.0)")), "{lines:?}");
 }

@@ -109,7 +109,7 @@ fn listing_expires_unless_the_next_scheduler_renews_it() {
     env.stored(6);
     env.take();
     env.list(&[5, 6, 7]);
-    env.expect(&["list 5#1: 10 bytes, 5 of data set a", "list 6#0: 10 bytes, 6 of data set a"]);
+    env.expect(&["list 5#1: 10 bytes, 5 of dataset a", "list 6#0: 10 bytes, 6 of dataset a"]);
     env.tick(70_000_000);
     env.expect(&[]);
     env.lose_scheduler();
@@ -118,7 +118,7 @@ fn listing_expires_unless_the_next_scheduler_renews_it() {
     env.registered();
     env.take();
     env.list(&[6]);
-    env.expect(&["list 6#0: 10 bytes, 6 of data set a"]);
+    env.expect(&["list 6#0: 10 bytes, 6 of dataset a"]);
     env.tick(70_000_000);
     assert!(env.take().contains(&"unlist 5".to_owned()));
     env.tick(70_000_000);

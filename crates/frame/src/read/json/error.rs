@@ -69,7 +69,7 @@ pub enum JsonTableError {
         message: String,
     },
     /// The records have too many different keys. Probably their keys are data.
-    #[error("the records of {path} have more than {limit} different keys: give a schema with those that are wanted")]
+    #[error("the records of {path} have more than {limit} different keys: provide a schema with those that are wanted")]
     Keys {
         /// One of the files.
         path: String,
@@ -79,9 +79,9 @@ pub enum JsonTableError {
 }
 
 /// The advice if the columns were inferred from a sample of the records.
-const INFER_MORE_ADVICE: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows \
-                    in a program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give \
-                    a schema";
+const INFER_MORE_ADVICE: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, \
+                                 infer_rows in a program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE \
+                                 EXTERNAL TABLE), or provide a schema";
 const CHANGE_SCHEMA_ADVICE: &str = "change the schema, or leave such rows out (on_bad_row skip)";
 
 impl JsonTableError {

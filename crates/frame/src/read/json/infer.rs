@@ -171,7 +171,7 @@ pub(super) async fn infer_schema(
     sampled.into_iter().for_each(|sampled| records.widen(sampled.records));
     if records == JsonShape::Nothing {
         let files = describe_files(&root, files);
-        notes::warn(format!("there is no record in {files}, so the table has no columns: give a schema"));
+        notes::warn(format!("there is no record in {files}, so the table has no columns: provide a schema"));
     }
     if records.keys() > KEYS_MAX {
         return Err(JsonTableError::Keys { path: describe_files(&root, files), limit: KEYS_MAX }.into());

@@ -123,7 +123,7 @@ async fn files_without_records_give_a_warning_with_advice() {
         let path = fixture.file(name, text);
         fixture.frames.register("t", TableSource::new(&path)).await.unwrap();
         let logged = warnings.of(&path);
-        let expected = format!("{path}, so the table has no columns: give a schema");
+        let expected = format!("{path}, so the table has no columns: provide a schema");
         assert!(matches!(&logged[..], [one] if one.ends_with(&expected)), "{logged:?}");
     }
 }

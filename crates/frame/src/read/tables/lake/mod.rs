@@ -159,7 +159,7 @@ fn take_as_of(settings: &mut FormatOptions) -> Result<AsOf> {
                 }
             }
         }
-        _ => return plan_err!("give only one of the options version and timestamp"),
+        _ => return plan_err!("use only one of the options version and timestamp"),
     })
 }
 
