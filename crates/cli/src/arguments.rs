@@ -18,7 +18,7 @@ use crate::node::{launch, serve};
 
 /// A node of a Starling cluster.
 ///
-/// The first node holds the scheduler and creates the cluster's secret. The others join it and run tasks:
+/// The first node runs the scheduler and creates the cluster's secret. The others join it and run tasks:
 ///
 ///   node --role scheduler
 ///   node --join /ip4/10.12.0.10/tcp/8786
@@ -38,9 +38,10 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Run a scheduler, with the options of `dask scheduler`. A Python client's `shutdown()` ends it. Needs Python.
+    /// Run a scheduler, with the options of `dask scheduler`. A Python client's `shutdown()` stops the scheduler. Needs
+    /// Python.
     Scheduler(dask_command::DaskArguments),
-    /// Run workers, with the options of `dask worker`. They end with their scheduler. Needs Python.
+    /// Run workers, with the options of `dask worker`. The workers exit with their scheduler. Needs Python.
     Worker(dask_command::DaskArguments),
     /// Show a job's stuck and longest tasks, or one task: what it waits for, where it runs, or how it failed.
     Explain(explain::ExplainOptions),
@@ -49,7 +50,7 @@ pub(crate) enum NodeCommand {
     Retire(retire::RetireOptions),
     /// Start and stop workers with your own commands, as the load of a running cluster changes.
     Autoscale(Box<autoscale::AutoscaleOptions>),
-    /// Run one of this program's tasks on a running cluster, and print its result as JSON.
+    /// Run one of this binary's tasks on a running cluster, and print its result as JSON.
     Submit(submit::SubmitOptions),
     /// List the jobs of a running cluster, with the number of their tasks in each state.
     Jobs(jobs::JobsOptions),
@@ -60,26 +61,27 @@ pub(crate) enum NodeCommand {
     Entities(Box<entities::EntitiesOptions>),
     /// Write all durable state of a running cluster to a file: entities, actors, jobs and revoked tickets.
     Backup(backup::BackupOptions),
-    /// Make a new data directory from a backup. A node on it is the only voter of a new cluster.
+    /// Create a data directory from a backup. A node that starts on the directory is the only voter of a new cluster.
     Restore(backup::RestoreOptions),
-    /// Make a stopped node the only voter of a new cluster with its state, after most voters are lost for good.
+    /// Recover from the permanent loss of most voters: a stopped node keeps its state, and becomes the only voter of a
+    /// new cluster.
     Recover(backup::RecoverOptions),
     /// Print the results of a detached job as JSON.
     Result(jobs::ResultOptions),
     /// Cancel any client's job, and kill its running calls. An unfinished detached job is deleted with its results.
     Cancel(jobs::CancelOptions),
-    /// Delete a detached job and its results. Its running tasks are cancelled.
+    /// Delete a detached job and its results. The job's running tasks are cancelled.
     Forget(jobs::ForgetOptions),
     /// Show the leader, voters and nodes of a running cluster, and its fault tolerance. Fails if there is no leader.
     Status(status::StatusOptions),
-    /// Issue or revoke a ticket, which lets its holder join this cluster in one role for a limited time.
+    /// Issue or revoke a ticket: an access token that lets its holder join this cluster in one role for a limited time.
     Ticket(access::TicketOptions),
     /// Manage the secret of a running cluster.
     #[command(subcommand)]
     Secret(access::SecretCommand),
     /// Show the value of each option of a node, and where it comes from. Takes the options of a node.
     Config(Box<settings::SettingsOptions>),
-    /// Diagnose what keeps this machine and a cluster from working together. Fails if something is wrong.
+    /// Diagnose what keeps this machine and a cluster from working together. Fails if a check fails.
     Doctor(doctor::DoctorOptions),
     /// Print the URL of a running cluster's dashboard.
     #[cfg(feature = "dashboard")]
@@ -93,10 +95,9 @@ pub(crate) enum NodeCommand {
     Put(data::PutFileOptions),
     /// Copy a file from a node of a running cluster.
     Get(data::GetFileOptions),
-    /// List the data sets of a running cluster and the files on its nodes, each with the nodes that hold it.
+    /// List the datasets of a running cluster and the files on its nodes, each with the nodes that hold it.
     Data(data::DataOptions),
-    /// Summarize a record that a scheduler has written with `node --record FILE`, or show the history of one of its
-    /// tasks.
+    /// Summarize a recording from `node --record FILE`, or show the history of one task in the recording.
     Replay(replay::ReplayOptions),
     /// Connect a Python program to a cluster. `starling.Client` starts this.
     #[command(hide = true)]
@@ -104,12 +105,12 @@ pub(crate) enum NodeCommand {
     /// Run SQL queries over files, on a running cluster or on workers inside this process.
     #[cfg(feature = "frame")]
     Sql(Box<sql::SqlOptions>),
-    /// Start a cluster on other machines over ssh, and stop it with Ctrl-C.
+    /// Start a cluster on other machines over SSH, and stop it with Ctrl-C.
     Ssh(ssh::SshOptions),
-    /// Print the completions of this command for a shell.
+    /// Print the shell completions of this command.
     #[cfg(feature = "manual")]
     Completions(manual::CompletionsOptions),
-    /// Write the manual pages of this command and its subcommands.
+    /// Write the man pages of this command and its subcommands.
     #[cfg(feature = "manual")]
     Man(manual::ManOptions),
 }

@@ -20,9 +20,8 @@ use crate::output::print::eprint_line;
 /// The options of every command that joins or queries a cluster.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConnectionOptions {
-    /// The address of any node of the cluster: 10.12.0.10:8786, a host name, or /ip4/10.12.0.10/tcp/8786. May be given
-    /// several times; the first node that answers is used. A ticket from `node ticket` supplies both addresses and
-    /// secret.
+    /// The address of any node of the cluster: 10.12.0.10:8786, a host name, or /ip4/10.12.0.10/tcp/8786. May be
+    /// repeated; the first node that answers is used. A ticket from `node ticket` supplies both addresses and secret.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) join: Vec<String>,
 
@@ -39,7 +38,7 @@ pub(crate) struct ConnectionOptions {
     #[arg(long, conflicts_with = "secret_file")]
     pub(crate) insecure: bool,
 
-    /// A configuration file in TOML, which holds options under their names. Options on the command line override it.
+    /// A TOML configuration file, whose keys are the names of options. Options on the command line override the file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }

@@ -40,8 +40,8 @@ pub(crate) struct TicketOptions {
     expires: Duration,
 
     /// The address at which the holder reaches the cluster, such as a DNS name or the public side of a NAT. May be
-    /// given up to 8 times. With this option the cluster is not contacted, and need not be running. The ticket then
-    /// opens every cluster that has this secret, and not only one.
+    /// repeated up to 8 times. With this option the cluster is not contacted, and need not be running. The ticket is
+    /// then valid for every cluster that has this secret.
     #[arg(long, value_name = "ADDRESS")]
     address: Vec<String>,
 
@@ -79,7 +79,7 @@ pub(crate) struct RotateOptions {
     #[arg(long, value_name = "FILE")]
     new_secret_file: Option<PathBuf>,
 
-    /// Rotate even if some nodes are unreachable. They are locked out until they get the new secret.
+    /// Rotate even if some nodes are unreachable. Those nodes are locked out until they receive the new secret.
     #[arg(long)]
     force: bool,
 

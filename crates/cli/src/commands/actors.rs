@@ -19,8 +19,9 @@ pub(crate) struct ActorsOptions {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: ListFormat,
 
-    /// Start this actor, which was given up or whose state cannot be loaded, from the latest snapshot that is left. Later
-    /// changes are lost. An actor that has been spawned in its place is given up in its turn.
+    /// Restart this actor from its latest remaining snapshot, after the actor has failed permanently or its state could
+    /// not be loaded. Changes after that snapshot are lost. If another actor has been spawned under the same name, that
+    /// actor is stopped and marked as permanently failed.
     #[arg(long, value_name = "NAME")]
     pub(crate) restore: Option<String>,
 

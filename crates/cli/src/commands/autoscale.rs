@@ -36,13 +36,13 @@ const DOWN_RETRY_DELAYS: [u64; 3] = [0, 2, 20];
 /// The options of `node autoscale`.
 #[derive(Debug, Args)]
 pub(crate) struct AutoscaleOptions {
-    /// The shell command that starts one group of workers, which must get --name "$STARLING_GROUP". It may return
+    /// The shell command that starts one group of workers, which need --name "$STARLING_GROUP". The command may return
     /// immediately, or run as long as the workers do.
     #[arg(long, value_name = "COMMAND")]
     up: String,
 
-    /// The shell command that frees the resources that --up allocated for "$STARLING_GROUP". It runs after the group's
-    /// workers have left, or if none has joined.
+    /// The shell command that frees the resources that --up allocated for "$STARLING_GROUP". The command runs after the
+    /// group's workers have left, or if no worker has joined.
     #[arg(long, value_name = "COMMAND")]
     down: Option<String>,
 
@@ -54,7 +54,7 @@ pub(crate) struct AutoscaleOptions {
     #[arg(long, value_name = "N", default_value_t = 10)]
     maximum: usize,
 
-    /// The number of threads of a group. Without it, one group is started first to find out.
+    /// The number of threads in a group. Without this option, one group is started first to measure the number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     group_threads: Option<u64>,
 
@@ -62,7 +62,7 @@ pub(crate) struct AutoscaleOptions {
     #[arg(long, default_value = "auto", value_parser = parse_prefix)]
     prefix: String,
 
-    /// The time in which the known tasks should be done.
+    /// The time within which the submitted tasks should finish.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     target_duration: Duration,
 

@@ -15,7 +15,7 @@ use crate::process::signals::StopSignals;
 /// The options of `node backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupOptions {
-    /// The file of the backup.
+    /// The backup file.
     pub(crate) file: PathBuf,
 
     #[command(flatten)]
@@ -25,14 +25,14 @@ pub(crate) struct BackupOptions {
 /// The options of `node restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreOptions {
-    /// The file of the backup.
+    /// The backup file.
     file: PathBuf,
 
     /// The new data directory.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
 
-    /// Stop the original cluster when the two meet, even if it still serves.
+    /// Stop the original cluster when the two clusters meet, even if the original is still serving requests.
     #[arg(long)]
     replace: bool,
 }

@@ -45,7 +45,7 @@ pub(crate) struct ResultOptions {
     #[arg(value_name = "JOB", value_parser = parse_job)]
     pub(crate) job: JobId,
 
-    /// Wait until all results of the job are ready. Without this, an unfinished job is an error.
+    /// Wait until all results of the job are ready. Without this option, an unfinished job is an error.
     #[arg(long)]
     pub(crate) wait: bool,
 

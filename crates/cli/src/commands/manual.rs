@@ -24,7 +24,7 @@ pub(crate) struct CompletionsOptions {
 /// The options of `node man`.
 #[derive(Debug, Args)]
 pub(crate) struct ManOptions {
-    /// The directory for the pages. It is created if it does not exist.
+    /// The directory for the pages, which is created if it does not exist.
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
 

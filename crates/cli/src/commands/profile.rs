@@ -29,7 +29,7 @@ pub(crate) struct ProfileOptions {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 
-    /// Write all stacks to this file, in the folded form that flame graph programs read.
+    /// Write all stacks to this file, in the folded format that flame graph tools read.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
 

@@ -22,11 +22,11 @@ const LISTED_MAX: usize = 50;
 /// The options of `node replay`.
 #[derive(Debug, Args)]
 pub(crate) struct ReplayOptions {
-    /// The record, written by `node --record FILE`.
+    /// The recording, written by `node --record FILE`.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// The task to show the history of, such as 3141592653.17. Without it, the record is summarized.
+    /// The task to show the history of, such as 3141592653.17. Without a task, the recording is summarized.
     #[arg(value_name = "TASK", value_parser = parse_task)]
     task: Option<TaskId>,
 }

@@ -35,7 +35,7 @@ pub(crate) struct SubmitOptions {
     name: Option<String>,
 
     /// Exit at once and print the job's number instead of the result. The job continues, and its result is kept until
-    /// `node forget JOB`. `node result JOB` prints it.
+    /// `node forget JOB`. `node result JOB` prints the result.
     #[arg(long)]
     detach: bool,
 

@@ -20,7 +20,7 @@ use crate::output::print::eprint_line;
 #[derive(Debug, Args)]
 pub(crate) struct DashboardOptions {
     /// The address of the dashboard: 8787, or 10.12.0.10:8787. The default is port 8787 where the node listens. If the
-    /// port is in use, the next free one is taken.
+    /// port is in use, the next free port is used.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     dashboard_address: Option<PartialAddress>,
 

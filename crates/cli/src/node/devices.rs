@@ -18,7 +18,7 @@ const ID_BYTES_MAX: usize = 128;
 #[derive(Debug, Args)]
 pub(crate) struct DeviceOptions {
     /// The GPUs of this worker: indices or UUIDs separated by commas, or `auto` for all that are visible. A task that
-    /// requests the resource GPU then sees only its own.
+    /// requests the resource GPU then sees only the GPUs that are assigned to it.
     #[arg(long, value_name = "ID,...")]
     pub(crate) devices: Option<String>,
 

@@ -16,35 +16,35 @@ use crate::text::units;
 #[derive(Clone, Debug, Default, PartialEq, Args)]
 pub(crate) struct MemoryOptions {
     /// The memory that the worker may use, such as 4GiB, 4e9, or 0.5 for half of the system's limit; 0 or none for no
-    /// limit, and auto for the default. Outputs that do not fit go to disk.
-    /// The default is the least of the machine's memory, the cgroup's limit and what ulimit allows; a worker
-    /// with fewer --threads than cores takes its share of the first two. The node prints the limit when it starts.
+    /// limit, and auto for the default. Outputs that do not fit are spilled to disk. The default is the least of the
+    /// machine's memory, the cgroup's limit and what ulimit allows; a worker with fewer --threads than cores takes its
+    /// share of the first two. The node prints the limit when it starts.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_limit)]
     memory_limit: Option<MemoryLimit>,
 
-    /// The fraction of the limit above which outputs in memory go to disk, the least recently used first; 0 to turn
+    /// The fraction of the memory limit above which outputs are spilled to disk, least recently used first; 0 to turn
     /// this off. The default is 0.6.
     #[arg(long, value_name = "FRACTION")]
     memory_target: Option<f64>,
 
-    /// The fraction of the limit above which outputs go to disk because the whole process uses so much memory. The
-    /// default is 0.7.
+    /// Outputs are also spilled to disk when the memory of the whole process exceeds this fraction of the memory limit.
+    /// The default is 0.7.
     #[arg(long, value_name = "FRACTION")]
     memory_spill: Option<f64>,
 
-    /// The fraction of the limit above which the worker starts no tasks, as long as waiting can free memory. The
+    /// The fraction of the memory limit above which the worker starts no tasks, as long as waiting can free memory. The
     /// default is 0.8.
     #[arg(long, value_name = "FRACTION")]
     memory_pause: Option<f64>,
 
-    /// The fraction of the limit above which new outputs go straight to disk, and are refused if the disk cannot take
-    /// them; inf to let the worker exceed its limit. The default is 0.95.
+    /// The fraction of the memory limit above which new outputs go straight to disk, and are refused if the disk cannot
+    /// take them; inf to let the worker exceed its limit. The default is 0.95.
     #[arg(long, value_name = "FRACTION")]
     memory_refuse: Option<f64>,
 
-    /// The directory for outputs and intermediate data of queries that do not fit in memory. The node makes a directory
-    /// of its own in it, and removes that at its end. The default is the system's temporary directory, or /var/tmp if
-    /// that one is in memory.
+    /// The directory for outputs and intermediate data of queries that do not fit in memory. The node creates a
+    /// subdirectory there, and removes the subdirectory on exit. The default is the system's temporary directory, or
+    /// /var/tmp if that one is in memory.
     #[arg(long, value_name = "DIRECTORY")]
     spill_directory: Option<PathBuf>,
 

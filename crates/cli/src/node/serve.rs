@@ -35,44 +35,46 @@ use crate::process::runtime::block_on;
 pub(crate) struct NodeOptions {
     /// The node's role: `scheduler` only schedules, and is preferred as leader; `worker` only runs tasks; `auto` runs
     /// tasks, and schedules if it is elected. The default is auto, or worker in a cluster that has a node of the role
-    /// scheduler. A node that has a vote keeps it.
+    /// scheduler. A node that is already a voter stays a voter.
     #[arg(long, value_enum)]
     role: Option<RoleOption>,
 
-    /// The directory in which a node that may schedule keeps its identity, its part of the cluster's log and the
-    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and
-    /// the scheduler file.
+    /// The directory in which a leader-eligible node stores its identity, its copy of the Raft log and the addresses of
+    /// other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and the scheduler
+    /// file.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 
-    /// Do not persist state. A restarted scheduler loses detached jobs, data sets and the snapshots of actors.
+    /// Do not persist state. A restarted scheduler loses detached jobs, datasets and the snapshots of actors.
     #[arg(long, conflicts_with = "data_dir")]
     no_data_dir: bool,
 
-    /// The maximum number of nodes that vote on the leader: 1, 3 or 5. The default is 3.
+    /// The maximum number of voters, which elect the leader and replicate the cluster's state: 1, 3 or 5. The default
+    /// is 3.
     #[arg(long, value_name = "N", value_parser = parse_voters)]
     voters: Option<usize>,
 
-    /// Found the cluster together with the nodes of --join, which must include this one, once all of them answer and
-    /// none has a cluster. All nodes can then have the same options, and none ever founds a second cluster.
+    /// Bootstrap the cluster together with the nodes of --join, which must include this node, once all of them answer
+    /// and none belongs to a cluster. All nodes can then use the same options, and no node ever bootstraps a second
+    /// cluster.
     #[arg(long)]
     bootstrap_together: bool,
 
     #[command(flatten)]
     connection: ConnectionOptions,
 
-    /// The address to listen on. May be given several times. The default is /ip4/0.0.0.0/tcp/8786 for a scheduler and
-    /// for the first node, and /ip4/0.0.0.0/tcp/0 for other nodes, which is a free port. A node that joins
-    /// through IPv6, or whose machine has no IPv4, also listens on /ip6/::. Pass :PORT to change only the port.
+    /// The address to listen on. May be repeated. The default is /ip4/0.0.0.0/tcp/8786 for a scheduler and for the
+    /// first node, and /ip4/0.0.0.0/tcp/0 for other nodes, which is a free port. A node that joins through IPv6, or
+    /// whose machine has no IPv4, also listens on /ip6/::. Pass :PORT to change only the port.
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<String>,
 
-    /// Open no port. The node only makes connections to others.
+    /// Open no port. The node makes only outgoing connections.
     #[arg(long, conflicts_with = "listen")]
     no_listen: bool,
 
-    /// The maximum number of nodes and clients that are connected with this node. A scheduler is connected with all.
-    /// `node config` shows the default.
+    /// The maximum number of nodes and clients that are connected to this node. A scheduler is connected to all of
+    /// them. `node config` shows the default.
     #[arg(long, value_name = "N")]
     peers_max: Option<NonZeroUsize>,
 
@@ -90,13 +92,13 @@ pub(crate) struct NodeOptions {
     #[command(flatten)]
     devices: DeviceOptions,
 
-    /// The Python interpreter that runs Python tasks, in processes of their own. It needs Starling's package. The
-    /// default is the one that `starling` was installed for, and otherwise none.
+    /// The Python interpreter that runs Python tasks, in separate processes. The interpreter needs Starling's package.
+    /// The default is the one that `starling` was installed for, and otherwise none.
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,
 
-    /// A Python file or module that each Python process runs at its start, followed by its `dask_setup(worker)`. May be
-    /// given several times.
+    /// A Python file or module that each Python process runs at startup, followed by its `dask_setup(worker)`. May be
+    /// repeated.
     #[arg(long, value_name = "SCRIPT")]
     preload: Vec<String>,
 
@@ -108,16 +110,17 @@ pub(crate) struct NodeOptions {
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=60_000))]
     saturation_ms: Option<u64>,
 
-    /// The maximum number of tasks that the scheduler holds at a time, at about 300 bytes each; further submissions
-    /// wait. 0 is for no limit. The default is 20 million.
+    /// The maximum number of tasks that the scheduler holds at a time, at a little over 300 bytes each; further
+    /// submissions wait. 0 means no limit. The default is 20 million.
     #[arg(long, value_name = "N")]
     tasks_max: Option<u64>,
 
-    /// Record the scheduler's events in this file, for `node replay`. The record of the run before is kept as FILE.1.
+    /// Record the scheduler's events in this file, for `node replay`. The recording of the previous run is kept as
+    /// FILE.1.
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 
-    /// The size at which the record ends. The default is 1GiB.
+    /// The size at which the recording stops. The default is 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = parse_record_limit)]
     record_limit: Option<u64>,
 

@@ -69,17 +69,17 @@ pub(crate) struct GetFileOptions {
 /// The options of `node data`.
 #[derive(Debug, Args)]
 pub(crate) struct DataOptions {
-    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, lists the data
-    /// sets, and the files that the nodes have under the path of the current working directory.
+    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without a pattern, the command
+    /// lists the datasets, and the files that the nodes have under the path of the current working directory.
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
 
-    /// List only data sets, with the size of each partition and the nodes that hold it. The list includes results of
-    /// detached jobs and outputs that clients hold. It works while the cluster has no leader.
+    /// List only datasets, with the size of each partition and the nodes that hold it. The list includes results of
+    /// detached jobs and outputs that clients hold. This option works even while the cluster has no leader.
     #[arg(long, conflicts_with = "pattern")]
     sets: bool,
 
-    /// Print data sets as a table, or as one JSON object per line.
+    /// Print datasets as a table, or as one JSON object per line.
     #[arg(long, value_enum, default_value_t, requires = "sets")]
     output: ListFormat,
 

@@ -50,8 +50,8 @@ const CLOCK_TOLERANCE_US: u64 = 1_000_000;
 /// The options of `node doctor`.
 #[derive(Debug, Args)]
 pub(crate) struct DoctorOptions {
-    /// The port on which a node of this machine will listen. Workers of the cluster try to reach it. The default is a
-    /// free port, as for a node with --join.
+    /// The port on which a node of this machine will listen. Workers of the cluster try to reach the port. The default
+    /// is a free port, as for a node with --join.
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
 
@@ -59,7 +59,7 @@ pub(crate) struct DoctorOptions {
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,
 
-    /// Also list each of Starling's patches to other Python packages that is in order.
+    /// Also list Starling's patches to other Python packages that have no problem.
     #[arg(long, short, visible_alias = "all")]
     verbose: bool,
 

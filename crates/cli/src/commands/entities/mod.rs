@@ -40,15 +40,15 @@ pub(crate) struct EntitiesOptions {
 enum EntitiesCommand {
     /// List the keys of a type that have a state or a reminder, as a JSON string per line.
     Keys(Connected<TypeArgument>),
-    /// Print the stored state of an entity as JSON, even if it does not load.
+    /// Print the stored state of an entity as JSON, even if the state cannot be loaded.
     Show(Connected<EntityArguments>),
     /// Print the stored states of a type in the order of their keys, as a JSON object per line.
     Scan(Connected<ScanArguments>),
-    /// Delete the state and the reminders of an entity, even if it does not load.
+    /// Delete the state and the reminders of an entity, even if the state cannot be loaded.
     Delete(Connected<EntityArguments>),
-    /// List the messages and reminders that are set aside, as a JSON object per line.
+    /// List the dead letters, which are messages and reminders that could not be handled, as a JSON object per line.
     DeadLetters(Connected<NoArguments>),
-    /// Deliver a dead letter again, or all failed posts.
+    /// Redeliver a dead letter, or all failed posts (outbox messages between entities).
     Retry(Connected<RetryArguments>),
     /// Delete a dead letter.
     Discard(Connected<LetterArgument>),
@@ -56,7 +56,8 @@ enum EntitiesCommand {
     Feeds(Connected<NoArguments>),
     /// Delete a change feed with its undelivered changes.
     RemoveFeed(Connected<FeedArguments>),
-    /// Host a new version of a type although some nodes have an earlier one. This cannot be undone.
+    /// Start serving a new version of an entity type although some nodes still have an older version. This cannot be
+    /// undone.
     AcceptVersion(Connected<VersionArguments>),
     /// The same as `node backup`.
     Backup(backup::BackupOptions),
@@ -116,7 +117,7 @@ struct RetryArguments {
     /// The id of the dead letter.
     #[arg(required_unless_present = "all", conflicts_with_all = ["all", "type_name"])]
     id: Option<String>,
-    /// Retry all failed posts, the oldest first. Messages that have crashed a process stay.
+    /// Retry all failed posts (outbox messages), oldest first. Messages that have crashed a process are skipped.
     #[arg(long)]
     all: bool,
     /// With --all: only the posts to this entity type.

@@ -21,7 +21,7 @@ pub(super) struct ScanArguments {
     /// Only the keys that start with this text.
     #[arg(long)]
     prefix: Option<String>,
-    /// Only this key and the later ones, in the order of their bytes.
+    /// Only this key and later keys, in byte order.
     #[arg(long, value_name = "KEY")]
     from: Option<String>,
     /// Only the keys before this one.

@@ -44,8 +44,8 @@ const DEFAULT_WORKERS: usize = 2;
 /// The options of `node sql`.
 #[derive(Debug, Args)]
 pub(crate) struct SqlOptions {
-    /// The statements, separated by semicolons. Without this and without --file, they are read from standard input, or
-    /// typed in a shell if that is a terminal.
+    /// The statements, separated by semicolons. Without a query or --file, the statements are read from standard input,
+    /// or from an interactive shell if standard input is a terminal.
     #[arg(value_name = "QUERY", conflicts_with = "file")]
     query: Option<String>,
 
@@ -53,9 +53,9 @@ pub(crate) struct SqlOptions {
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 
-    /// Make tables of files: posts=posts.csv, logs='logs/*.json.gz', events=s3://bucket/events/. May be given several
-    /// times. The files' extensions set the format: .csv .tsv .json .jsonl .ndjson .parquet .avro .arrow .feather,
-    /// the text formats also with .gz .zst .bz2 .xz.
+    /// Make tables of files: posts=posts.csv, logs='logs/*.json.gz', events=s3://bucket/events/. May be repeated. The
+    /// files' extensions set the format: .csv .tsv .json .jsonl .ndjson .parquet .avro .arrow .feather, the text
+    /// formats also with .gz .zst .bz2 .xz.
     #[arg(long = "table", value_name = "NAME=PATH[,NAME=PATH...]")]
     tables: Vec<String>,
 
@@ -64,8 +64,8 @@ pub(crate) struct SqlOptions {
     format: Option<FormatArg>,
 
     /// Set how files are read: --option delimiter=';' for all tables, --option posts.delimiter=';' for one. May be
-    /// given several times. CSV has delimiter, has_header=false, encoding, quote, escape, comment, nulls=N/A,- (strings
-    /// that mean NULL), types (of some columns), decimal and thousands (the separators of numbers), union_by_name,
+    /// repeated. CSV has delimiter, has_header=false, encoding, quote, escape, comment, nulls=N/A,- (strings that mean
+    /// NULL), types (of some columns), decimal and thousands (the separators of numbers), union_by_name,
     /// allow_merged_rows and truncated_rows=true. CSV and JSON have on_bad_row=skip, schema_infer_max_rec and
     /// compression. JSON has newline_delimited. Folders have ignore_other_extensions=true. With on_bad_file=skip,
     /// corrupt and truncated files of any format are left out. CREATE EXTERNAL TABLE takes the same names in OPTIONS
@@ -84,7 +84,7 @@ pub(crate) struct SqlOptions {
     #[arg(long, value_name = "N", conflicts_with = "join")]
     workers: Option<usize>,
 
-    /// The format of the rows. The default is that of the extension of --output-file, or else a table.
+    /// The format of the rows. The default follows from the extension of --output-file, or else a table.
     #[arg(long, value_enum)]
     output: Option<RowFormat>,
 

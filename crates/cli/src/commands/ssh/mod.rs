@@ -35,12 +35,12 @@ use crate::process::signals::StopSignals;
 /// The options of `node ssh`.
 #[derive(Debug, Args)]
 pub(crate) struct SshOptions {
-    /// The machines, as `ssh` takes them. The first one runs the scheduler, and the others run a worker each. A machine
-    /// that is named twice runs two nodes.
+    /// The machines, as `ssh` accepts them. The first machine runs the scheduler, and the others run a worker each. A
+    /// machine that is named twice runs two nodes.
     #[arg(value_name = "HOST", required = true)]
     hosts: Vec<String>,
 
-    /// The machine of the scheduler. Then all others run workers.
+    /// The machine that runs the scheduler. All other machines then run workers.
     #[arg(long, value_name = "HOST")]
     scheduler: Option<String>,
 
@@ -48,11 +48,12 @@ pub(crate) struct SshOptions {
     #[arg(long, value_name = "ADDRESS", default_value = "/ip4/0.0.0.0/tcp/8786")]
     listen: String,
 
-    /// The program on the machines. Without it they get a copy of this one, in ~/.cache/starling.
+    /// The path of the binary on the machines. Without this option, the running binary is copied to ~/.cache/starling
+    /// on each machine.
     #[arg(long, value_name = "PATH")]
     program: Option<String>,
 
-    /// An argument for `ssh`, such as --ssh-arg=-p --ssh-arg=2222. May be given several times.
+    /// An argument for `ssh`, such as --ssh-arg=-p --ssh-arg=2222. May be repeated.
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     ssh_arg: Vec<String>,
 

@@ -34,7 +34,7 @@ pub(crate) struct StatusOptions {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: ListFormat,
 
-    /// Wait until a node leads and at least N workers have joined. Fails if that takes too long.
+    /// Wait until the cluster has a leader and at least N workers. Fails after --timeout.
     #[arg(long, value_name = "N")]
     wait: Option<usize>,
 

@@ -30,8 +30,9 @@ mod workers;
 /// The options for the process of a node.
 #[derive(Debug, Args)]
 pub(crate) struct LaunchOptions {
-    /// Run N workers, each in its own process, until all have exited. They are named NAME-1, NAME-2 and so on, and
-    /// share the cores, unless --threads sets the number for each. -1 runs one for each core, and auto chooses a number.
+    /// Run N workers, each in its own process, until all have exited. The workers are named NAME-1, NAME-2 and so on,
+    /// and share the cores, unless --threads sets the number for each. -1 runs one worker for each core, and auto
+    /// chooses a number.
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = |text: &str| parse_nworkers(text, cores()))]
     #[arg(conflicts_with_all = ["data_dir", "attached"])]
     nworkers: Option<u32>,
@@ -53,7 +54,7 @@ pub(crate) struct LaunchOptions {
     lifetime_restart: bool,
 
     /// The longest time to wait for a scheduler and to keep trying to join it, such as 60s. The default is not to wait,
-    /// unless the node has a vote.
+    /// unless the node is a voter.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     death_timeout: Option<Duration>,
 

@@ -34,7 +34,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The options of a node's traces.
 #[derive(Debug, Args)]
 pub(crate) struct TraceOptions {
-    /// Send traces of the tasks to this collector of OpenTelemetry, such as http://localhost:4318, or to `none`. The
+    /// Send traces of the tasks to this OpenTelemetry collector, such as http://localhost:4318, or to `none`. The
     /// environment variable OTEL_EXPORTER_OTLP_ENDPOINT does the same. The default is none.
     #[arg(long, value_name = "URL", value_parser = parse_endpoint)]
     otlp_endpoint: Option<Endpoint>,
