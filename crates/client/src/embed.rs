@@ -36,6 +36,7 @@ pub trait Embed<N> {
 impl Cluster {
     /// Starts a cluster inside this process and connects to it: one scheduler node and `workers` worker nodes, on a
     /// mesh over the loopback interface. The cluster has a secret of its own. The compiler infers `N`.
+    #[doc(alias = "LocalCluster")]
     pub async fn local<N>(workers: usize) -> Result<Cluster, ClusterError>
     where
         Cluster: Embed<N>,
@@ -124,8 +125,8 @@ pub enum ProcessesError {
     Start(#[from] std::io::Error),
     /// A process exited before it became a worker.
     #[error(
-        "a worker's process has ended at its start ({0}): it runs this program up to `local_processes`, so call that first in \
-         `main`"
+        "a worker's process exited during startup ({0}): it runs this program up to `local_processes`, so call that \
+         first in `main`"
     )]
     Ended(ExitStatus),
     /// Some processes have not become workers in time.

@@ -96,6 +96,7 @@ impl ConnectOptions {
 
 /// A client's handle on a cluster. Clones share one client. The client disconnects, and an embedded cluster shuts down,
 /// when the last clone and the last [`Future`] are dropped.
+#[doc(alias = "Client")]
 #[derive(Clone)]
 pub struct Cluster {
     client: ClientHandle,
@@ -263,7 +264,7 @@ impl Cluster {
 
     /// Submits many calls, and returns their futures in order. For very many calls prefer
     /// [`submit_all`](Cluster::submit_all), whose backpressure keeps them from piling up in this process.
-    #[must_use = "dropping the futures cancels their tasks: hold them, or give each to `Cluster::fire_and_forget`"]
+    #[must_use = "dropping the futures cancels their tasks: hold them, or pass each to `Cluster::fire_and_forget`"]
     pub fn map<R>(&self, calls: impl IntoIterator<Item = Call<R>>) -> Vec<Future<R>> {
         calls.into_iter().map(|call| self.submit(call)).collect()
     }
@@ -597,6 +598,7 @@ impl Cluster {
     /// Disconnects, after the cluster has accepted all [fire-and-forget](Cluster::fire_and_forget) tasks, and the
     /// nodes of actors have all tells. Remaining futures fail from then on, and an embedded cluster shuts down. Does nothing on a handle from
     /// [`Cluster::current`], which belongs to the node.
+    #[doc(alias = "close")]
     pub async fn shutdown(self) {
         self.shutdown_boxed().await;
     }

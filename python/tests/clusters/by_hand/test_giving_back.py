@@ -67,7 +67,7 @@ def test_a_voter_is_retired_while_another_is_dead(lab: Lab) -> None:
 def test_the_only_node_that_may_lead_is_retired_only_with_all_others(lab: Lab) -> None:
     ash, birch = lab.add("ash", "birch")
     first, worker = lab.usual_command(ash).ready(), birch.join("--role", "worker", "--death-timeout", "2min").ready()
-    assert "no other node that may lead" in retire(birch, "ash").fails()
+    assert "no other leader-eligible node" in retire(birch, "ash").fails()
     assert ash.live_voters() == {"ash"}
     retire(birch, "ash", "birch").succeeds()
     assert [first.exit_code(), worker.exit_code()] == [0, 0]
@@ -112,7 +112,7 @@ def test_a_scheduler_and_its_workers_stop_without_warnings(lab: Lab) -> None:
     early, late = birch.join(*WITH_PYTHON).ready(), cedar.join(*WITH_PYTHON).ready()
     ash.python("client.publish_dataset(parts=client.map(abs, range(9))); starling.Lock('a').acquire()").succeeds()
     early.stop()
-    scheduler.says("worker lost").stop()
+    scheduler.says("worker left").stop()
     late.says("the link to the scheduler is closed").stop()
     assert [warnings_of(node) for node in (scheduler, early, late)] == [[]] * 3
 

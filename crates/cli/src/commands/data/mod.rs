@@ -69,17 +69,17 @@ pub(crate) struct GetFileOptions {
 /// The options of `node data`.
 #[derive(Debug, Args)]
 pub(crate) struct DataOptions {
-    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, lists the data
-    /// sets, and the files that the nodes have under the path of the current working directory.
+    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without a pattern, the command
+    /// lists the datasets, and the files that the nodes have under the path of the current working directory.
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
 
-    /// List only data sets, with the size of each partition and the nodes that hold it. The list includes results of
-    /// detached jobs and outputs that clients hold. It works while the cluster has no leader.
+    /// List only datasets, with the size of each partition and the nodes that hold it. The list includes results of
+    /// detached jobs and outputs that clients hold. This option works even while the cluster has no leader.
     #[arg(long, conflicts_with = "pattern")]
     sets: bool,
 
-    /// Print data sets as a table, or as one JSON object per line.
+    /// Print datasets as a table, or as one JSON object per line.
     #[arg(long, value_enum, default_value_t, requires = "sets")]
     output: ListFormat,
 
@@ -106,7 +106,7 @@ pub(crate) fn put(options: &PutFileOptions) -> Result<(), CliError> {
             parts.push(format!("copied to {}", put.copied.join(", ")));
         }
         if !put.had.is_empty() {
-            parts.push(format!("there already on {}", put.had.join(", ")));
+            parts.push(format!("already present on {}", put.had.join(", ")));
         }
         print(format_args!("{} ({} bytes): {}", put.path, put.size, parts.join("; ")))
     })
@@ -156,11 +156,11 @@ pub(crate) fn data(options: &DataOptions) -> Result<(), CliError> {
             eprint_line(format_args!("{}", sets::summary(&report)));
         }
         if is_viewer(&connect_options) {
-            eprint_line(format_args!("files are not listed for a viewer ticket, since that runs tasks"));
+            eprint_line(format_args!("files are not listed for a viewer ticket, since listing them runs tasks"));
             return Ok(());
         }
         if !has_leader(&addrs, &connect_options).await? {
-            eprint_line(format_args!("files are not listed while nobody leads"));
+            eprint_line(format_args!("files are not listed while there is no leader"));
             return Ok(());
         }
         files(options, "*", has_sets).await

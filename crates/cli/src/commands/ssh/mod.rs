@@ -35,12 +35,12 @@ use crate::process::signals::StopSignals;
 /// The options of `node ssh`.
 #[derive(Debug, Args)]
 pub(crate) struct SshOptions {
-    /// The machines, as `ssh` takes them. The first one runs the scheduler, and the others run a worker each. A machine
-    /// that is named twice runs two nodes.
+    /// The machines, as `ssh` accepts them. The first machine runs the scheduler, and the others run a worker each. A
+    /// machine that is named twice runs two nodes.
     #[arg(value_name = "HOST", required = true)]
     hosts: Vec<String>,
 
-    /// The machine of the scheduler. Then all others run workers.
+    /// The machine that runs the scheduler. All other machines then run workers.
     #[arg(long, value_name = "HOST")]
     scheduler: Option<String>,
 
@@ -48,11 +48,12 @@ pub(crate) struct SshOptions {
     #[arg(long, value_name = "ADDRESS", default_value = "/ip4/0.0.0.0/tcp/8786")]
     listen: String,
 
-    /// The program on the machines. Without it they get a copy of this one, in ~/.cache/starling.
+    /// The path of the binary on the machines. Without this option, the running binary is copied to ~/.cache/starling
+    /// on each machine.
     #[arg(long, value_name = "PATH")]
     program: Option<String>,
 
-    /// An argument for `ssh`, such as --ssh-arg=-p --ssh-arg=2222. May be given several times.
+    /// An argument for `ssh`, such as --ssh-arg=-p --ssh-arg=2222. May be repeated.
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     ssh_arg: Vec<String>,
 
@@ -84,13 +85,13 @@ pub(crate) enum SshError {
     LineBreak(String),
     #[error("invalid worker options: {0}")]
     WorkerOptions(String),
-    #[error("ssh could not be started: {0}; install the client of OpenSSH")]
+    #[error("ssh could not be started: {0}; install the OpenSSH client")]
     NoSsh(#[source] std::io::Error),
-    #[error("this program could not be read for upload: {0}; name one on the machines with --program PATH")]
+    #[error("this binary could not be read for upload: {0}; name a binary on the machines with --program PATH")]
     ReadExecutable(#[source] std::io::Error),
     #[error(
-        "{host} has a different platform ({remote}) than this program ({local}): build the program for it, and name it \
-         with --program PATH"
+        "{host} has a different platform ({remote}) than this binary ({local}): build a binary for that platform, \
+         and name it with --program PATH"
     )]
     PlatformMismatch { host: String, remote: String, local: String },
     #[error("{host}: {source}")]
