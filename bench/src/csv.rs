@@ -322,7 +322,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     }
     for &peer in peers {
         let reads_no_files = [PeerSystem::Numpy, PeerSystem::Ray, PeerSystem::Hyperqueue, PeerSystem::Ballista];
-        if reads_no_files.contains(&peer) || peer.is_actor_library() {
+        if reads_no_files.contains(&peer) {
             eprint_line(format_args!("{BENCH}: {peer} reads no CSV"));
             continue;
         }

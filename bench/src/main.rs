@@ -65,10 +65,19 @@ enum BenchCommand {
     Transfer(CommonOptions),
     /// Measure the mesh alone: messages and blocks between two processes.
     Wire(CommonOptions),
-    /// Measure asks and tells between actors of two processes, and of two threads, and what many actors cost.
-    Actors(CommonOptions),
-    /// Measure entities: calls with and without stored state, scans, their memory, and the pause after a node is killed.
-    Entities(CommonOptions),
+    /// Measure patterns of messages between actors, a topic and durable changes, and print them as Markdown tables.
+    ///
+    /// The cases idle-memory, new-leader and stored run only if --only selects them.
+    Actors {
+        /// Also measure these systems, in the same run.
+        #[arg(long, value_name = "NAME", value_delimiter = ',')]
+        peer: Vec<actors::System>,
+
+        #[command(flatten)]
+        options: PlanOptions,
+    },
+    /// Measure entities: calls without stored state, scans, their memory, and the pause after a node is killed.
+    Entities(PlanOptions),
     /// Measure computations over large arrays, against single-process baselines.
     #[cfg(feature = "arrays")]
     Array(CommonOptions),
@@ -149,14 +158,13 @@ enum BenchCommand {
         /// The number of threads.
         threads: usize,
     },
-    /// Host the actors for `actors`. This program starts it itself.
+    /// Run one pattern of `actors` on one system. This program starts it itself.
     #[command(hide = true)]
-    ActorHost {
-        /// The actors to host.
-        kind: actors::HostKind,
-        /// The core to which the process is pinned.
-        #[arg(long, value_name = "N")]
-        core: Option<usize>,
+    ActorDriver {
+        /// The system.
+        system: actors::System,
+        /// What the driver does, as JSON.
+        assignment: String,
     },
     /// Run a voter for `entities`. This program starts it itself.
     #[command(hide = true)]
@@ -179,14 +187,21 @@ enum BenchCommand {
     RawTcp,
 }
 
-/// The options of every measurement.
+/// The options of the measurements that share their peers.
 #[derive(Debug, Args)]
 struct CommonOptions {
     /// Also measure these systems, in the same run: dask, numpy, ray, hyperqueue, polars, duckdb, datafusion,
-    /// ballista, kameo, ractor.
+    /// ballista.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     peer: Vec<PeerSystem>,
 
+    #[command(flatten)]
+    options: PlanOptions,
+}
+
+/// The options of every measurement.
+#[derive(Debug, Args)]
+struct PlanOptions {
     /// The number of runs of each case. Long cases stop earlier, which their note reports.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
@@ -243,6 +258,13 @@ impl CommonOptions {
     /// Installs the peers and returns the plan. Its clock starts after the installation.
     fn plan(&self, bench: &str) -> BenchPlan {
         peers::install(bench, &self.peer);
+        self.options.plan()
+    }
+}
+
+impl PlanOptions {
+    /// Returns the plan, and starts its clock.
+    fn plan(&self) -> BenchPlan {
         BenchPlan {
             runs: self.runs,
             quick: self.quick,
@@ -287,14 +309,23 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
     let report_to = &mut report;
     let (common, outcome) = match &command {
         BenchCommand::RawTcp => return raw_tcp::serve().map(|()| true),
-        BenchCommand::ActorHost { kind, core } => return actors::host(*kind, *core).map(|()| true),
+        BenchCommand::ActorDriver { system, assignment } => actors::drivers::run(*system, assignment),
         BenchCommand::EntityHost { data_dir, voters, join } => {
             return entities::host(data_dir, *voters, join.as_deref()).map(|()| true);
         }
         BenchCommand::WireHost { nbytes } => return wire::host(*nbytes).map(|()| true),
         BenchCommand::Wire(common) => (common, wire::run(&common.plan("wire"), report_to)),
-        BenchCommand::Actors(common) => (common, actors::run(&common.plan("actors"), &common.peer, report_to)),
-        BenchCommand::Entities(common) => (common, entities::run(&common.plan("entities"), &common.peer, report_to)),
+        BenchCommand::Actors { peer, options } => {
+            actors::build_peers(peer)?;
+            let outcome = actors::run(&options.plan(), peer, report_to);
+            // Its Markdown tables have the ratios.
+            return finish(&report, options.table, outcome);
+        }
+        BenchCommand::Entities(options) => {
+            let outcome = entities::run(&options.plan(), report_to);
+            report.ratios();
+            return finish(&report, options.table, outcome);
+        }
         BenchCommand::Tasks(common) => (common, tasks::run(&common.plan("tasks"), &common.peer, report_to)),
         #[cfg(feature = "arrays")]
         BenchCommand::Array(common) => (common, array::run(&common.plan("array"), &common.peer, report_to)),
@@ -308,10 +339,7 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
         #[cfg(feature = "queries")]
         BenchCommand::Slt { paths, system, workers, table } => {
             let outcome = slt::run(paths, *system, *workers, report_to);
-            if *table {
-                report.table();
-            }
-            return outcome.map(|()| report.starling_is_correct());
+            return finish(&report, *table, outcome);
         }
         #[cfg(feature = "queries")]
         BenchCommand::DatafusionAlone { threads } => return queries::alone::serve(*threads).map(|()| true),
@@ -331,7 +359,12 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
         BenchCommand::Csv(common) => (common, csv::run(&common.plan("csv"), &common.peer, report_to)),
     };
     report.ratios();
-    if common.table {
+    finish(&report, common.options.table, outcome)
+}
+
+/// Prints the table if it is wanted, also after a failure. Returns true if every answer of Starling was correct.
+fn finish(report: &BenchReport, wants_table: bool, outcome: anyhow::Result<()>) -> anyhow::Result<bool> {
+    if wants_table {
         report.table();
     }
     outcome?;

@@ -4,13 +4,14 @@
 
 use std::time::{Duration, Instant};
 
+use actix::{Actor, Handler, Message};
 use anyhow::{Context, ensure};
-use starling::{ClusterSecret, Node, NodeRole, Threads};
+use serde::{Deserialize, Serialize};
+use starling::{ClusterSecret, Node, NodeHandle, NodeRole, RemoteMessage, Threads};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::BENCH;
-use super::crowd::register;
-use super::parts::{EchoCounter, HowMany, start_node};
+use super::{BENCH, start_node};
 use crate::measure::{BenchPlan, Measurements, percentile};
 use crate::report::{BenchReport, ResultLine, SIZE, STARLING};
 use crate::usage::{cpu_seconds, resident_bytes};
@@ -23,6 +24,24 @@ const LEADER_UNIT: &str = "s";
 const IDLE_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CASE_TIMEOUT: Duration = Duration::from_secs(300);
+const CONCURRENT_REGISTRATIONS: u64 = 1_000;
+
+struct Room;
+
+impl Actor for Room {
+    type Context = actix::Context<Room>;
+}
+
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "()")]
+#[remote(Room)]
+struct Ping;
+
+impl Handler<Ping> for Room {
+    type Result = ();
+
+    fn handle(&mut self, _: Ping, _: &mut Self::Context) {}
+}
 
 /// Measures the selected cases.
 pub(super) fn run(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()> {
@@ -49,6 +68,22 @@ fn single_value(case: &str, unit: &'static str, value: f64) -> ResultLine {
 
 fn thread_count() -> anyhow::Result<usize> {
     Ok(std::fs::read_dir("/proc/self/task")?.count())
+}
+
+/// Starts `count` actors on shared threads, and registers them as `PREFIX-NUMBER`.
+async fn register(node: &NodeHandle, prefix: &'static str, count: u64) -> anyhow::Result<()> {
+    let mut tasks = JoinSet::new();
+    for first in 0..CONCURRENT_REGISTRATIONS {
+        let node = node.clone();
+        tasks.spawn(async move {
+            for number in (first..count).step_by(CONCURRENT_REGISTRATIONS as usize) {
+                let actor = node.start_actor_on(Threads::Shared, |_| Room)?;
+                node.register(format!("{prefix}-{number}"), actor).await?;
+            }
+            Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect()
 }
 
 async fn measure_idle(actors: u64) -> anyhow::Result<ResultLine> {
@@ -92,13 +127,13 @@ async fn measure_new_leader(actors: u64) -> anyhow::Result<ResultLine> {
     let started = Instant::now();
     drop(leader);
     // A leader grants no claim before it knows all names.
-    let probe = caller.start_actor_on(Threads::Shared, |_| EchoCounter::new())?;
+    let probe = caller.start_actor_on(Threads::Shared, |_| Room)?;
     while caller.register("probe", probe.clone()).await.is_err() {
         sleep(POLL_INTERVAL).await;
     }
     let seconds = started.elapsed().as_secs_f64();
     for number in (0..actors).step_by(997) {
-        caller.lookup::<EchoCounter>(format!("room-{number}")).await?.send(HowMany).await?;
+        caller.lookup::<Room>(format!("room-{number}")).await?.send(Ping).await?;
     }
     let held = host.actors().held_names().len() as u64;
     ensure!(held == actors, "{} actors were stopped", actors - held);
@@ -114,7 +149,7 @@ async fn time_lookups(node: &Node, actors: u64) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     for number in (0..actors).step_by(actors as usize / 1_000) {
         let started = Instant::now();
-        node.lookup::<EchoCounter>(format!("room-{number}")).await?;
+        node.lookup::<Room>(format!("room-{number}")).await?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
         sleep(Duration::from_millis(2)).await;
     }

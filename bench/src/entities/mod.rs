@@ -1,21 +1,18 @@
-//! `bench entities`: the rate of calls with and without stored state, scans, the memory of a million entities, and the
-//! pause after their owner is killed. Nothing is pinned to a core.
+//! `bench entities`: the rate of calls without stored state, scans, the memory of a million entities, and the pause after
+//! their owner is killed. Nothing is pinned to a core. `bench actors` measures durable changes.
 
-mod program;
+pub(crate) mod program;
 
-use std::io::Write;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
-use starling::entities::{Accepts, EntityRef};
+use starling::entities::Accepts;
 
 pub(crate) use self::program::host;
 use self::program::{ACTOR, Count, Counter, EntityCluster, Locate};
 use crate::measure::{BenchPlan, Measurements, Repeat};
-use crate::peers::{self, PeerCase, PeerSystem};
 use crate::report::{BenchReport, ResultLine, SIZE, STARLING};
 use crate::usage::resident_bytes;
 
@@ -26,13 +23,10 @@ const NAMED_ACTOR: &str = "named-actor";
 const CALL_CASES: [(&str, usize); 2] = [("calls-1", 1), ("calls-1000", 1_000)];
 
 /// Measures the selected cases.
-pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
+pub(crate) fn run(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()> {
     tokio::runtime::Runtime::new()?.block_on(async {
         if CALL_CASES.iter().any(|(case, _)| plan.is_selected(case)) {
             Box::pin(volatile_calls(plan, report)).await?;
-        }
-        if plan.is_selected("durable-1000") {
-            Box::pin(durable_calls(plan, report)).await?;
         }
         if ["scan", "scan-writers"].iter().any(|case| plan.is_selected(case)) {
             Box::pin(scans(plan, report)).await?;
@@ -52,35 +46,8 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
                 report.push(ResultLine::new(BENCH, case, STARLING, "s", &repeat.finish()).without_usage());
             }
         }
-        anyhow::Ok(())
-    })?;
-    for &peer in peers.iter().filter(|peer| **peer == PeerSystem::Kameo) {
-        // Kameo's remote tells are calls too: each has a receipt.
-        let cases = vec![
-            PeerCase::new("calls-1", RATE_UNIT, "ask", 2_000, |seconds| 1e-3 / seconds),
-            PeerCase::new("calls-1000", RATE_UNIT, "tell-remote", 20_000, |seconds| 20.0 / seconds),
-        ];
-        peers::measure(peer, BENCH, cases, false, plan, report);
-    }
-    Ok(())
-}
-
-/// Entities whose process matches.
-async fn find<E: Accepts<Locate, Reply = u32>>(
-    cluster: &EntityCluster,
-    count: usize,
-    matches: impl Fn(u32) -> bool,
-) -> anyhow::Result<Vec<(EntityRef<E>, u32)>> {
-    let mut found = Vec::new();
-    for key in 0..100 * count {
-        let entity = cluster.caller.entity::<E>(format!("user-{key}"));
-        let process = entity.send(Locate).await?;
-        found.extend(matches(process).then_some((entity, process)));
-        if found.len() == count {
-            return Ok(found);
-        }
-    }
-    anyhow::bail!("too few entities are on that node")
+        Ok(())
+    })
 }
 
 /// The rate of calls, in thousands per second. Each caller is a task that makes one call after the other, and its answers
@@ -114,7 +81,7 @@ async fn entity_rate<E>(plan: &BenchPlan, cluster: &EntityCluster, callers: usiz
 where
     E: Accepts<Locate, Reply = u32> + Accepts<Count, Reply = u64>,
 {
-    let entities = find::<E>(cluster, callers, |process| process != std::process::id()).await?;
+    let entities = cluster.find::<E>(callers, |process| process != std::process::id()).await?;
     call_rate(plan, Vec::from_iter(entities.into_iter().map(|(entity, _)| move || entity.send(Count::new()))), true)
         .await
 }
@@ -132,17 +99,6 @@ async fn volatile_calls(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::R
         let named = call_rate(plan, vec![ask.clone(); callers], false).await?;
         report.push(ResultLine::new(BENCH, case, NAMED_ACTOR, RATE_UNIT, &named).note("one actor for all callers"));
     }
-    Ok(())
-}
-
-async fn durable_calls(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()> {
-    let (cluster, case) = (EntityCluster::start(3).await?, "durable-1000");
-    let durable = entity_rate::<Counter<true>>(plan, &cluster, 1_000).await?;
-    report.push(ResultLine::new(BENCH, case, STARLING, RATE_UNIT, &durable).note("three voters on one disk"));
-    let volatile = entity_rate::<Counter<false>>(plan, &cluster, 1_000).await?;
-    report.push(ResultLine::new(BENCH, case, "volatile", RATE_UNIT, &volatile).note("the same cluster"));
-    let syncs = fsync_rate(plan, cluster.directory.path())?;
-    report.push(ResultLine::new(BENCH, case, "fsync", RATE_UNIT, &syncs).note("appends of 64 bytes, each synced"));
     Ok(())
 }
 
@@ -181,20 +137,6 @@ async fn scans(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()>
     Ok(())
 }
 
-fn fsync_rate(plan: &BenchPlan, directory: &Path) -> anyhow::Result<Measurements> {
-    let (mut file, mut repeat) = (tempfile::tempfile_in(directory)?, Repeat::start(plan.runs, plan.budget()));
-    while repeat.should_continue() {
-        let (started, mut syncs) = (Instant::now(), 0.0);
-        while started.elapsed() < Duration::from_millis(500) {
-            file.write_all(&[7; 64])?;
-            file.sync_data()?;
-            syncs += 1.0;
-        }
-        repeat.add(syncs / started.elapsed().as_secs_f64() / 1e3);
-    }
-    Ok(repeat.finish())
-}
-
 /// The growth of the voter's resident memory for each entity that it hosts. For durable ones that includes its log and
 /// the cache of its table.
 async fn memory<E: Accepts<Count, Reply = u64>>(case: &str, plan: &BenchPlan) -> anyhow::Result<ResultLine> {
@@ -225,7 +167,7 @@ async fn pause_after_kill(is_leader: bool) -> anyhow::Result<Duration> {
     let status = cluster.caller.status();
     let leader = status.members.iter().find(|member| Some(member.node) == status.leader).context("nobody leads")?;
     let is_victim = |process: u32| process != std::process::id() && (process.to_string() == leader.name) == is_leader;
-    let (entity, process) = find::<Counter<true>>(&cluster, 1, is_victim).await?.remove(0);
+    let (entity, process) = cluster.find::<Counter<true>>(1, is_victim).await?.remove(0);
     entity.send(Count::new()).await?;
     let started = Instant::now();
     cluster.voters.iter_mut().find(|voter| voter.pid() == process).context("its owner is unknown")?.kill()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
-use starling::entities::{Context, Durable, Entity, Handler};
+use starling::entities::{Accepts, Context, Durable, Entity, EntityRef, Handler};
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole, RemoteMessage};
 use tempfile::TempDir;
@@ -24,20 +24,20 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Serialize, Deserialize, actix::Message, RemoteMessage)]
 #[rtype(result = "u64")]
 #[remote(Counter<false>)]
-pub(super) struct Count(String);
+pub(crate) struct Count(String);
 
 impl Count {
-    pub(super) fn new() -> Count {
+    pub(crate) fn new() -> Count {
         Count("7".repeat(64))
     }
 }
 
 /// The answer is the process that hosts the entity.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Locate;
+pub(crate) struct Locate;
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Counter<const IS_DURABLE: bool> {
+pub(crate) struct Counter<const IS_DURABLE: bool> {
     count: u64,
 }
 
@@ -114,15 +114,15 @@ pub(crate) fn host(data_dir: &Path, voters: usize, join: Option<&str>) -> anyhow
 }
 
 /// Voters in processes of their own, and a service node in this one.
-pub(super) struct EntityCluster {
+pub(crate) struct EntityCluster {
     pub(super) caller: Node,
     pub(super) voters: Vec<OwnedProcess>,
-    pub(super) directory: TempDir,
+    _directory: TempDir,
 }
 
 impl EntityCluster {
     /// Returns once all voters vote, and the shards are spread evenly.
-    pub(super) async fn start(count: usize) -> anyhow::Result<EntityCluster> {
+    pub(crate) async fn start(count: usize) -> anyhow::Result<EntityCluster> {
         let (directory, secret) =
             (tempfile::Builder::new().prefix("starling-bench-").tempdir()?, ClusterSecret::generate());
         let (mut voters, mut address) = (Vec::new(), None::<String>);
@@ -142,6 +142,24 @@ impl EntityCluster {
             }
         };
         tokio::time::timeout(START_TIMEOUT, balanced).await.context("the shards have not moved")?;
-        Ok(EntityCluster { caller, voters, directory })
+        Ok(EntityCluster { caller, voters, _directory: directory })
+    }
+
+    /// Entities whose process matches, each with that process.
+    pub(crate) async fn find<E: Accepts<Locate, Reply = u32>>(
+        &self,
+        count: usize,
+        matches: impl Fn(u32) -> bool,
+    ) -> anyhow::Result<Vec<(EntityRef<E>, u32)>> {
+        let mut found = Vec::new();
+        for key in 0..100 * count {
+            let entity = self.caller.entity::<E>(format!("user-{key}"));
+            let process = entity.send(Locate).await?;
+            found.extend(matches(process).then_some((entity, process)));
+            if found.len() == count {
+                return Ok(found);
+            }
+        }
+        anyhow::bail!("too few entities are on that node")
     }
 }

@@ -27,8 +27,6 @@ use crate::processes::OwnedProcess;
 use crate::report::{BenchReport, ResultLine, SIZE, eprint_line};
 use crate::usage::{Meter, resident_bytes};
 
-mod programs;
-
 /// A system that Starling is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PeerSystem {
@@ -40,8 +38,6 @@ pub(crate) enum PeerSystem {
     Duckdb,
     Datafusion,
     Ballista,
-    Kameo,
-    Ractor,
 }
 
 impl PeerSystem {
@@ -56,8 +52,6 @@ impl PeerSystem {
             PeerSystem::Duckdb => "duckdb",
             PeerSystem::Datafusion => "datafusion",
             PeerSystem::Ballista => "ballista",
-            PeerSystem::Kameo => "kameo",
-            PeerSystem::Ractor => "ractor",
         }
     }
 
@@ -96,8 +90,6 @@ impl PeerSystem {
             PeerSystem::Duckdb => &["duckdb==2.0.0", "pyarrow==27.0.0"],
             PeerSystem::Datafusion => &["datafusion==55.0.0", "pyarrow==27.0.0"],
             PeerSystem::Ballista => &["ballista==54.1.0", "pyarrow==27.0.0"],
-            PeerSystem::Kameo => &["kameo==0.22.2"],
-            PeerSystem::Ractor => &["ractor==0.16.5", "ractor_cluster==0.16.5"],
         }
     }
 
@@ -114,11 +106,6 @@ impl PeerSystem {
         self == PeerSystem::Datafusion && matches!(bench, "tpch" | "h2o" | "scans")
     }
 
-    /// True for libraries of actors, whose drivers are Rust programs in `bench/peers/`.
-    pub(crate) fn is_actor_library(self) -> bool {
-        matches!(self, PeerSystem::Kameo | PeerSystem::Ractor)
-    }
-
     /// True if the driver connects to a cluster that this program starts.
     fn is_cluster(self) -> bool {
         self == PeerSystem::Dask
@@ -133,30 +120,30 @@ impl fmt::Display for PeerSystem {
 
 /// The scripts. They are written to a temporary directory before they run.
 const SCRIPTS: &[(&str, &str)] = &[
-    ("protocol.py", include_str!("../../peers/protocol.py")),
-    ("python_dask.py", include_str!("../python/driver.py")),
-    ("run_module.py", include_str!("../../peers/run_module.py")),
-    ("array_dask.py", include_str!("../../peers/array_dask.py")),
-    ("array_numpy.py", include_str!("../../peers/array_numpy.py")),
-    ("bag_dask.py", include_str!("../../peers/bag_dask.py")),
-    ("csv_answers.py", include_str!("../../peers/csv_answers.py")),
-    ("csv_dask.py", include_str!("../../peers/csv_dask.py")),
-    ("csv_datafusion.py", include_str!("../../peers/csv_datafusion.py")),
-    ("csv_duckdb.py", include_str!("../../peers/csv_duckdb.py")),
-    ("csv_polars.py", include_str!("../../peers/csv_polars.py")),
-    ("h2o_dask.py", include_str!("../../peers/h2o_dask.py")),
-    ("h2o_duckdb.py", include_str!("../../peers/sql_duckdb.py")),
-    ("h2o_polars.py", include_str!("../../peers/sql_polars.py")),
-    ("scans_duckdb.py", include_str!("../../peers/sql_duckdb.py")),
-    ("scans_polars.py", include_str!("../../peers/sql_polars.py")),
-    ("sql.py", include_str!("../../peers/sql.py")),
-    ("tpch_dask.py", include_str!("../../peers/tpch_dask.py")),
-    ("tpch_duckdb.py", include_str!("../../peers/sql_duckdb.py")),
-    ("tpch_polars.py", include_str!("../../peers/sql_polars.py")),
-    ("tasks_dask.py", include_str!("../../peers/tasks_dask.py")),
-    ("tasks_hyperqueue.py", include_str!("../../peers/tasks_hyperqueue.py")),
-    ("tasks_ray.py", include_str!("../../peers/tasks_ray.py")),
-    ("transfer_dask.py", include_str!("../../peers/transfer_dask.py")),
+    ("protocol.py", include_str!("../peers/protocol.py")),
+    ("python_dask.py", include_str!("python/driver.py")),
+    ("run_module.py", include_str!("../peers/run_module.py")),
+    ("array_dask.py", include_str!("../peers/array_dask.py")),
+    ("array_numpy.py", include_str!("../peers/array_numpy.py")),
+    ("bag_dask.py", include_str!("../peers/bag_dask.py")),
+    ("csv_answers.py", include_str!("../peers/csv_answers.py")),
+    ("csv_dask.py", include_str!("../peers/csv_dask.py")),
+    ("csv_datafusion.py", include_str!("../peers/csv_datafusion.py")),
+    ("csv_duckdb.py", include_str!("../peers/csv_duckdb.py")),
+    ("csv_polars.py", include_str!("../peers/csv_polars.py")),
+    ("h2o_dask.py", include_str!("../peers/h2o_dask.py")),
+    ("h2o_duckdb.py", include_str!("../peers/sql_duckdb.py")),
+    ("h2o_polars.py", include_str!("../peers/sql_polars.py")),
+    ("scans_duckdb.py", include_str!("../peers/sql_duckdb.py")),
+    ("scans_polars.py", include_str!("../peers/sql_polars.py")),
+    ("sql.py", include_str!("../peers/sql.py")),
+    ("tpch_dask.py", include_str!("../peers/tpch_dask.py")),
+    ("tpch_duckdb.py", include_str!("../peers/sql_duckdb.py")),
+    ("tpch_polars.py", include_str!("../peers/sql_polars.py")),
+    ("tasks_dask.py", include_str!("../peers/tasks_dask.py")),
+    ("tasks_hyperqueue.py", include_str!("../peers/tasks_hyperqueue.py")),
+    ("tasks_ray.py", include_str!("../peers/tasks_ray.py")),
+    ("transfer_dask.py", include_str!("../peers/transfer_dask.py")),
 ];
 
 /// The hidden subcommand that answers queries with plain DataFusion.
@@ -250,9 +237,7 @@ impl DriverAnswer {
 /// fails when it is started, with the reason in each of its lines.
 pub(crate) fn install(bench: &str, peers: &[PeerSystem]) {
     for &peer in peers.iter().filter(|peer| !peer.is_built_in(bench)) {
-        let program =
-            if peer.is_actor_library() { programs::build(peer) } else { Venv::in_repository().ensure_installed(peer) };
-        if let Err(error) = program {
+        if let Err(error) = Venv::in_repository().ensure_installed(peer) {
             eprint_line(format_args!("{peer} cannot be installed: {error:#}"));
         }
     }
@@ -352,8 +337,7 @@ struct PeerSession {
 impl PeerSession {
     fn start(peer: PeerSystem, bench: &str, plan: &BenchPlan) -> anyhow::Result<PeerSession> {
         let is_built_in = peer.is_built_in(bench);
-        let is_script = !is_built_in && !peer.is_actor_library();
-        let python = if is_script { Venv::in_repository().ensure_installed(peer)? } else { PathBuf::new() };
+        let python = if is_built_in { PathBuf::new() } else { Venv::in_repository().ensure_installed(peer)? };
         let directory = tempfile::Builder::new().prefix("starling-bench-").tempdir()?;
         let scripts = directory.path().join("peers");
         fs::create_dir(&scripts)?;
@@ -395,8 +379,6 @@ impl PeerSession {
             let mut command = Command::new(crate::processes::current_program()?);
             command.arg(DATAFUSION_ALONE);
             command
-        } else if peer.is_actor_library() {
-            Command::new(programs::build(peer)?)
         } else {
             let mut command = run(&format!("{bench}_{peer}.py"));
             command.arg(address);
@@ -469,7 +451,7 @@ fn dask_address(line: &str) -> Option<String> {
 }
 
 /// Reads the driver's lines in a thread, so that they can be waited for with a timeout.
-fn read_lines(driver: &mut OwnedProcess) -> anyhow::Result<Receiver<String>> {
+pub(crate) fn read_lines(driver: &mut OwnedProcess) -> anyhow::Result<Receiver<String>> {
     let stdout = driver.take_stdout().context("the driver's output is not connected")?;
     let (send, receive) = sync_channel(4);
     std::thread::spawn(move || {
@@ -518,7 +500,7 @@ impl Venv {
 }
 
 /// Runs a command to completion. An error includes the last line of its output.
-fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{name} cannot be run"))?;
     if !output.status.success() {
