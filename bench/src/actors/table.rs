@@ -55,11 +55,11 @@ fn format_cell(cell: &Cell) -> String {
 /// A rate with at least three digits if it is 1 or more, and with a comma between thousands.
 fn format_rate(rate: f64) -> String {
     let whole = rate.round() as u64;
-    match whole {
-        0..10 => format!("{rate:.2}"),
-        10..100 => format!("{rate:.1}"),
-        100..1_000 => whole.to_string(),
-        1_000.. => format!("{},{:03}", whole / 1_000, whole % 1_000),
+    match rate {
+        ..9.995 => format!("{rate:.2}"),
+        ..99.95 => format!("{rate:.1}"),
+        ..999.5 => whole.to_string(),
+        _ => format!("{},{:03}", whole / 1_000, whole % 1_000),
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
         let local = vec![
             cell(System::Starling, &[1_000.0, 900.0, 12_004.0]),
             cell(System::StarlingOrdinary, &[600.0]),
-            cell(System::Actix, &[80.0, 2_000.0, 8.0]),
+            cell(System::Actix, &[80.0, 2_000.0, 9.8]),
             cell(System::Kameo, &[500.0]),
         ];
         let durable = vec![cell(System::Starling, &[0.8]), Cell { system: System::Etcd, rates: Err(anyhow!("lost")) }];
@@ -91,7 +91,7 @@ mod tests {
         let expected = "
 | within a process, thousand/s | inline | ordinary | actix | kameo | inline / best peer | ordinary / best peer |
 |---|---|---|---|---|---|---|
-| `local-ring` | 1,000 (900–12,004) | 600 (600–600) | 80.0 (8.00–2,000) | 500 (500–500) | 2.00 | 1.20 |
+| `local-ring` | 1,000 (900–12,004) | 600 (600–600) | 80.0 (9.80–2,000) | 500 (500–500) | 2.00 | 1.20 |
 
 | durable changes, thousand/s | Starling | etcd | Starling / best peer |
 |---|---|---|---|
