@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Seek, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -149,6 +149,10 @@ impl Disk for DirectoryDisk {
             None => (name.to_owned(), create_private().truncate(false).write(true).open(self.path.join(name))?),
         };
         let (_, file) = self.overwrite_file.insert(open);
+        // No other step of a commit would notice that the data directory has been deleted.
+        if file.metadata()?.nlink() == 0 {
+            return Err(io::Error::new(io::ErrorKind::NotFound, format!("the file {name} has been deleted")));
+        }
         file.write_all_at(content, 0)
     }
 
@@ -238,5 +242,19 @@ impl Disk for MemoryDisk {
 
     fn is_fast(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overwrite_fails_once_the_directory_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut disk = DirectoryDisk::open(directory.path()).unwrap();
+        disk.overwrite("acknowledged", b"1").unwrap();
+        directory.close().unwrap();
+        assert_eq!(disk.overwrite("acknowledged", b"2").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::power::{HUNG, VolatileDisk};
 use common::storage::MemoryStorage;
 use common::{Net, config, id, jobs_entry};
 use starling_core::ids::Term;
@@ -165,4 +166,34 @@ async fn a_write_costs_one_request_for_each_member_and_the_last_commit_still_rea
     leader.propose(jobs_entry(7)).await.unwrap();
     sleep(Duration::from_millis(5)).await;
     assert_eq!([applied(2), applied(3)], [applied(1); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_member_applies_a_row_while_only_a_minority_has_synced_it() {
+    let (net, disks) = (Net::default(), [(); 3].map(|()| VolatileDisk::default()));
+    for (number, disk) in (1..).zip(&disks) {
+        let config = QuorumConfig { table: Some(Arc::new(MemoryStorage::default())), ..config(number) };
+        net.start_with(config, Box::new(disk.clone())).await.unwrap();
+    }
+    let leader = net.node(1);
+    leader.bootstrap().await.unwrap();
+    net.announce_candidates();
+    net.wait_for_view(1, |view| view.settled_voters.len() == 3).await;
+    let term = leader.has_leader_lease().unwrap();
+    leader.create_table(term).await.unwrap();
+    let write = async move |key: &'static str| leader.write_table(term, vec![(key.into(), Some("1".into()))]).await;
+    write("first").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let applied = || [1, 2, 3].map(|number| *net.node(number).applied().borrow());
+    let applied_before = applied();
+
+    disks[0].set_sync_time(HUNG);
+    disks[2].set_sync_time(HUNG);
+    let writing = tokio::spawn(async move { write("second").await });
+    sleep(Duration::from_millis(200)).await;
+    assert!(!writing.is_finished());
+    assert_eq!(applied(), applied_before);
+
+    disks[0].set_sync_time(Duration::ZERO);
+    writing.await.unwrap().unwrap();
 }

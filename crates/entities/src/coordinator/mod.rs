@@ -68,7 +68,8 @@ const TICK: Duration = Duration::from_millis(100);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest number of entity types of a cluster.
 const TYPES_MAX: usize = 1024;
-/// The largest number of batches that wait. It is enough for 1,024 sessions.
+/// The largest number of batches that wait. It is enough for 1,024 sessions. A host sends further batches only behind small
+/// ones, so they take little more memory than one batch for each session.
 const QUEUED_BATCHES_MAX: usize = 1024 * PIPELINED_OPERATIONS_MAX;
 /// The largest number of jobs of operators that wait for the writer. Further ones wait on their connections.
 const QUEUED_ADMIN_JOBS_MAX: usize = 16;

@@ -26,6 +26,8 @@ struct DiskState {
     unsynced: Option<(Instant, Vec<u8>)>,
     fails_syncs: bool,
     is_off: bool,
+    /// Recorded, since a panic in the task of an append would look like one more crash.
+    was_overtaken: bool,
 }
 
 impl VolatileDisk {
@@ -45,6 +47,7 @@ impl VolatileDisk {
     /// Fails all further writes, and returns the disk of the next process. That has this share of the unsynced data.
     pub fn cut_power(&self, kept_percent: usize) -> VolatileDisk {
         let (mut state, mut synced) = (self.state.lock(), self.synced.clone());
+        assert!(!state.was_overtaken, "an append has overtaken another");
         state.is_off = true;
         if let Some((_, data)) = state.unsynced.take() {
             synced.append("log", &data[..data.len() * kept_percent / 100]).unwrap();
@@ -87,7 +90,8 @@ impl Disk for VolatileDisk {
         self.check_power()?;
         let mut state = self.state.lock();
         let (started, unsynced) = state.unsynced.get_or_insert_with(|| (Instant::now(), data.to_vec()));
-        assert_eq!(unsynced, data, "an append has overtaken another");
+        let (started, is_other_append) = (*started, unsynced != data);
+        state.was_overtaken |= is_other_append;
         if started.elapsed() < state.sync_time {
             return Err(io::ErrorKind::WouldBlock.into());
         }
