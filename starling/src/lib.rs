@@ -12,8 +12,8 @@
 //!
 //! # Actors
 //!
-//! A [`Node`] runs inside your program, and gives [actix] actors cluster-wide names. Any node can look up a name, and
-//! send messages through the resulting [`RemoteAddr`].
+//! A [`Node`] runs inside your program, and gives [actix](https://docs.rs/actix) actors cluster-wide names. Any node
+//! can look up a name, and send messages through the resulting [`RemoteAddr`].
 //!
 //! ```
 //! use actix::{Actor, Handler, Message};
@@ -172,7 +172,7 @@
 //! }
 //! ```
 //!
-//! The module [`array`][arrays] has chunked N-dimensional arrays, and the module [`frame`][frames] has DataFrames and SQL. Both need
+//! The module `array` has chunked N-dimensional arrays, and the module `frame` has DataFrames and SQL. Both need
 //! the feature of the same name.
 //!
 //! # Features
@@ -190,10 +190,6 @@
 //! | `visualize` | task graphs as SVG |
 //!
 #![cfg_attr(not(feature = "entities"), doc = "[`Node::entity`]: #features")]
-#![cfg_attr(feature = "array", doc = "[arrays]: mod@crate::array")]
-#![cfg_attr(not(feature = "array"), doc = "[arrays]: #features")]
-#![cfg_attr(feature = "frame", doc = "[frames]: mod@crate::frame")]
-#![cfg_attr(not(feature = "frame"), doc = "[frames]: #features")]
 
 pub use starling_actors::blocking;
 pub use starling_actors::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
