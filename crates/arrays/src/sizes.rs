@@ -308,7 +308,7 @@ mod tests {
         let shape = [6, 4];
         assert_eq!(Blocks::from([3, 0]).grid(&shape, DType::Int8).unwrap(), Grid::regular(&shape, &[3, 4]));
         let error = Blocks::from([3]).grid(&shape, DType::Int8).unwrap_err().to_string();
-        assert_eq!(error, "blocks [3] do not fit the shape [6, 4]: give 2 lengths, 0 for a whole axis");
+        assert_eq!(error, "blocks [3] do not fit the shape [6, 4]: pass 2 lengths, 0 for a whole axis");
         assert!(Blocks::Whole(vec![2]).grid(&shape, DType::Int8).is_err());
         assert!(Blocks::from(Grid::whole(&[4, 6])).grid(&shape, DType::Int8).is_err());
         let rows = Blocks::Whole(vec![-1]).grid_from(&Grid::regular(&shape, &[2, 2]), DType::Int8).unwrap();

@@ -86,7 +86,7 @@ async fn fail_at_each_step(version: ZarrVersion) {
         match &outcome {
             Outcome::Succeeded => assert!(left == new, "{case}"),
             Outcome::Failed(error) if has_new_chunks => {
-                let reports = ["could not be removed", "may be left", "are left", "the new array is complete"];
+                let reports = ["could not be removed (", "may be left", "are left", "the new array is complete"];
                 assert!(reports.iter().any(|report| error.contains(report)), "{case}");
             }
             _ => {}

@@ -18,9 +18,11 @@ use crate::error::launch::LaunchError;
 use crate::output::print::print_text;
 use crate::process::python::python_command;
 
-const LAUNCH_SCRIPT: &str = "try: from starling.launch import runexcept ImportError as error: sys.exit(f'error: \
-                             {sys.executable} cannot run this command: {error}: install the Python package of \
-                             Starling there, or pass --python PATH')run()";
+const LAUNCH_SCRIPT: &str = "\
+try: from starling.launch import run
+except ImportError as error: sys.exit(f'error: {sys.executable} cannot run this command: {error}: install the \
+Python package of Starling there, or pass --python PATH')
+run()";
 
 /// The arguments of `node scheduler` or `node worker`.
 #[derive(Debug, Args)]

@@ -143,7 +143,7 @@ async fn an_array_is_replaced_only_on_request() {
     assert!(error.contains("set overwrite to replace it"), "{error}");
     let error =
         array.to_zarr(&format!("{path}/b"), ZarrOptions { chunks: Some(vec![1]), ..ZarrOptions::default() }).await;
-    assert!(error.unwrap_err().to_string().contains("give 2 lengths"));
+    assert!(error.unwrap_err().to_string().contains("pass 2 lengths"));
 
     // The new array is computed from the one that it replaces.
     let stored = AnyArray::from_zarr(&cluster, &path).await.unwrap();

@@ -69,7 +69,7 @@ impl PythonFinding {
         let subject = ["patch", "engine"].into_iter().find(|known| *known == self.subject).unwrap_or("python");
         match self.verdict.as_str() {
             "ok" if subject == "engine" && !has_sql => {
-                Finding::note(subject, "off for data frames, since this binary has no SQL: install the full build")
+                Finding::note(subject, "off for DataFrames, since this binary has no SQL: install the full build")
             }
             "ok" => Finding::ok(subject, self.text),
             "WRONG" => Finding::error(subject, self.text),
