@@ -110,7 +110,7 @@ async fn cancelled_tasks_stop_and_free_the_worker() {
     cluster.cancel_all();
     assert_eq!(cluster.submit(tasks::add::task(1, 2)).result().await.unwrap(), 3);
     // The worker's log would say so if a cancelled task had kept its thread.
-    assert!(!processes.workers[0].output().contains("given up"), "{}", processes.workers[0].output());
+    assert!(!processes.workers[0].output().contains("abandoned"), "{}", processes.workers[0].output());
 }
 
 fn press_ctrl_c(process: &ChildProcess) {

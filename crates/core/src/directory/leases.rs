@@ -156,6 +156,11 @@ impl Directory {
         self.on_node_gone(now, node, effects);
     }
 
+    /// Returns whether the node's actors may be using their names under a lease.
+    pub(super) fn has_valid_lease(&self, now: Time, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| now < node.lease.ends_at)
+    }
+
     /// Returns whether a node that has not reported yet may be the true holder of this node's names.
     fn has_doubtful_names(&self, node: NodeId) -> bool {
         self.inherited.is_some()

@@ -337,7 +337,7 @@ impl Directory {
         self.weigh_reported_name(now, node, &reported, effects);
         let is_holder = match reported.spawned {
             Some((id, incarnation)) => {
-                self.adopt(node, &reported, id, incarnation, effects)
+                self.adopt(now, node, &reported, (id, incarnation), effects)
                     || self.resume_drain(node, &reported, (id, incarnation), effects)
             }
             // An actor that holds its name keeps it, also if an earlier node has joined since.

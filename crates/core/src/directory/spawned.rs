@@ -391,10 +391,10 @@ impl Directory {
     /// Handles a node's report that it runs a spawned actor. Returns false if the actor has to stop.
     pub(super) fn adopt(
         &mut self,
+        now: Time,
         node: NodeId,
         reported: &HeldName,
-        id: u64,
-        incarnation: Incarnation,
+        (id, incarnation): (u64, Incarnation),
         effects: &mut Effects,
     ) -> bool {
         let Some(spawned) = self.spawned.get(&reported.name).filter(|spawned| spawned.spec.id == id) else {
@@ -415,6 +415,8 @@ impl Directory {
             SpawnPhase::Starting { .. } => {}
             SpawnPhase::Running { incarnation: current, .. } if *current > incarnation => return false,
             SpawnPhase::Running { holder, .. } if holder.node == node => {}
+            // The holder may be answering, so the reported actor is a start that an earlier leader has ordered.
+            SpawnPhase::Running { holder, .. } if self.has_valid_lease(now, holder.node) => return false,
             SpawnPhase::Running { holder, .. } => {
                 // The other actor was believed to be lost, or is lost. The later incarnation counts.
                 if let Some(link) = self.nodes.get(&holder.node).and_then(|node| node.link) {

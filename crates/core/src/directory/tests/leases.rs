@@ -248,6 +248,26 @@ fn a_claim_that_is_withdrawn_while_it_waits_takes_no_name() {
     assert_eq!(env.claim(1, "a"), Some(Answer::Done));
 }
 
+#[test]
+fn a_start_that_outlasts_two_leaders_does_not_displace_a_holder_with_a_lease() {
+    let mut env = Env::new(2);
+    env.spawn(0, spec("a", Restart::Always));
+    env.fail_over(&[]);
+    env.link(1);
+    env.advance_time(GRACE_US);
+    // Each node has an order to start the actor, from another leader.
+    env.fail_over(&[]);
+    env.start_all_actors();
+    env.link(0);
+    env.advance_time(GRACE_US);
+    env.renew(0);
+    assert_eq!(env.active_holders("a"), [0]);
+
+    env.cut_off(0);
+    env.link(1);
+    assert_eq!(env.active_holders("a"), [0]);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Claim(u8, u8),
