@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_core::ids::NodeId;
 use starling_entities::{EntityError, Epoch};
+use tokio::time::Instant;
 
 use super::EntityReport;
 use super::workload::{Journal, KEYS, copy_target, sets_reminder};
@@ -28,6 +29,9 @@ pub(super) struct History {
     pub(super) has_retried: bool,
     /// True once bits have flipped. A call may then fail if no intact copy can be reached.
     pub(super) has_damage: bool,
+    /// The time until which a clone and its original may both have a lease. The leader takes each for a restart of the other,
+    /// so only the mesh, which lets one of them in, keeps a room from having two owners.
+    pub(super) clone_lease_ends_at: Option<Instant>,
     explosions: BTreeMap<String, u8>,
 }
 
@@ -69,9 +73,10 @@ impl History {
 
     pub(super) fn observed(&self, key: usize) -> Observed {
         let KeyHistory { positions, visits, .. } = &self.keys[key];
+        let has_one_owner = self.clone_lease_ends_at.is_none_or(|ends_at| ends_at < Instant::now());
         Observed {
             length: positions.last_key_value().map_or(0, |(position, _)| position + 1),
-            visit: visits.last_key_value().map(|(epoch, count)| (*epoch, *count)),
+            visit: visits.last_key_value().filter(|_| has_one_owner).map(|(epoch, count)| (*epoch, *count)),
         }
     }
 

@@ -57,13 +57,20 @@ mod tests {
 
     #[test]
     fn sick_and_cloned_machines_are_survived() {
-        let report = run_on_paused_clock(run(0, Scenario::Sickness, true, None)).unwrap();
-        let faults = ["hung-disk", "slow-disk", "flipped-bits", "clone", "restore"];
-        let effects = ["resignation", "row-repair", "answer-to-clone"];
-        for name in faults.into_iter().chain(effects) {
-            assert!(report.contains_key(name), "{name} was not exercised: {report:?}");
+        // Whether a fault has its effect depends on who leads at that moment, so further seeds may be needed.
+        let mut missing_effects = vec!["resignation", "row-repair", "answer-to-clone"];
+        for seed in 0..10 {
+            let report = run_on_paused_clock(run(seed, Scenario::Sickness, true, None)).unwrap();
+            for name in ["hung-disk", "slow-disk", "flipped-bits", "clone", "restore"] {
+                assert!(report.contains_key(name), "{name} was not exercised with seed {seed}: {report:?}");
+            }
+            assert!(!report.contains_key("damaged"), "seed {seed}: {report:?}");
+            missing_effects.retain(|name| !report.contains_key(name));
+            if missing_effects.is_empty() {
+                return;
+            }
         }
-        assert!(!report.contains_key("damaged"), "{report:?}");
+        panic!("{missing_effects:?} were not exercised");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use starling_quorum::View;
+use tokio::time::Instant;
 
 use super::operations::back_up;
 use super::run::EntityRun;
@@ -14,6 +15,8 @@ use crate::rng::Rng;
 /// The time in which a hung disk must be noticed, and a leader with healthy followers must have resigned.
 const DETECTION_TIME: Duration = Duration::from_secs(11);
 const SAMPLES: u32 = 55;
+/// More than the lease of a volatile shard.
+const LEASE_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl EntityRun {
     pub(super) async fn hang_disk(&mut self, number: usize) -> Result<&'static str, String> {
@@ -97,6 +100,7 @@ impl EntityRun {
         };
         copy.process.spawn(probe.boxed());
         let lifetime = Duration::from_millis(self.rng.between(2_000, 6_000));
+        self.history.lock().clone_lease_ends_at = Some(Instant::now() + lifetime + LEASE_TIME_MAX);
         let outcome = self.advance(lifetime).await;
         copy.kill();
         outcome.map(|()| "clone")
