@@ -33,6 +33,7 @@ mod route_cache;
 mod snapshots;
 mod spawning;
 mod stored_answers;
+mod superseded;
 mod values;
 mod weak_secrets;
 

@@ -9,6 +9,7 @@ use super::wire::SnapshotRecord;
 const MAGIC: &[u8; 8] = b"STARSNAP";
 /// The version of the file's format.
 const FORMAT: u32 = 1;
+const FENCE_SUFFIX: &str = ".fence";
 
 /// The reason why a file has no usable snapshot.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +30,17 @@ pub(super) fn parse_name(text: &str) -> Option<Version> {
     let [spec, term, start, number] = numbers?[..] else { return None };
     let version = Version { spec, incarnation: Incarnation { term: Term(term), number: start }, number };
     (name(version) == text).then_some(version)
+}
+
+/// The name of the empty file that refuses the snapshots of incarnations before this one.
+pub(super) fn fence_name(spec: u64, incarnation: Incarnation) -> String {
+    format!("{}{FENCE_SUFFIX}", name(Version { spec, incarnation, number: 0 }))
+}
+
+/// The inverse of [`fence_name`].
+pub(super) fn parse_fence_name(text: &str) -> Option<(u64, Incarnation)> {
+    let version = parse_name(text.strip_suffix(FENCE_SUFFIX)?)?;
+    Some((version.spec, version.incarnation))
 }
 
 /// The magic number, the format, the record, and a CRC-32 of all these.

@@ -91,7 +91,9 @@ async fn run_link(mesh: Mesh, node: NodeId, mut requests: mpsc::Receiver<(Snapsh
 }
 
 /// Sends the requests and delivers the responses, until the link is closed or idle.
-async fn exchange(Link { tx, mut rx, .. }: Link, mut requests: mpsc::Receiver<(SnapshotRequest, Responder)>) {
+async fn exchange(link: Link, mut requests: mpsc::Receiver<(SnapshotRequest, Responder)>) {
+    let protocol = link.protocol();
+    let Link { tx, mut rx, .. } = link;
     let pending = Mutex::new(HashMap::<u64, Responder>::new());
     let sending = async {
         for number in 0_u64.. {
@@ -103,7 +105,7 @@ async fn exchange(Link { tx, mut rx, .. }: Link, mut requests: mpsc::Receiver<(S
                 pending.lock().retain(|_, responder| !responder.is_closed());
             }
             pending.lock().insert(number, responder);
-            let Ok(frame) = encode_one(&(number, request)) else { return };
+            let Ok(frame) = encode_one(&(number, request.for_protocol(protocol))) else { return };
             if tx.send(frame).await.is_err() {
                 return;
             }

@@ -3,6 +3,9 @@
 //! The latest snapshot that is found counts only if no later one can be elsewhere. A keeper that was running when the
 //! actor ended knows that. After a restart of all keepers, any of them may have been the last to stop, so all that the
 //! snapshot names must answer.
+//!
+//! Each keeper that answers refuses the snapshots of earlier incarnations from then on. Otherwise an earlier incarnation
+//! could come back and store changes while this one is cut off, and this one would later overwrite them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,15 +65,19 @@ impl SnapshotClient {
             biased;
             // The next leader may have kept an earlier incarnation, whose snapshots this one must not supersede.
             () = self.leaders.later_than(incarnation.term) => Err("another leader will start it again".to_owned()),
-            state = self.search_with_retries(spec) => state,
+            state = self.search_with_retries(spec, incarnation) => state,
         }
     }
 
-    async fn search_with_retries(&self, spec: &ActorSpec) -> Result<Option<Bytes>, String> {
+    async fn search_with_retries(&self, spec: &ActorSpec, incarnation: Incarnation) -> Result<Option<Bytes>, String> {
         let deadline = Instant::now() + RETRY_PERIOD;
         loop {
             let mut search = Search::default();
-            let error = match self.search(spec, &mut search).await.and_then(|()| search.choose_state(&spec.name)) {
+            let error = match self
+                .search(spec, incarnation, &mut search)
+                .await
+                .and_then(|()| search.choose_state(&spec.name))
+            {
                 Ok(state) => return Ok(state),
                 Err(error) => error,
             };
@@ -88,7 +95,7 @@ impl SnapshotClient {
         }
     }
 
-    async fn search(&self, spec: &ActorSpec, search: &mut Search) -> Result<(), LoadError> {
+    async fn search(&self, spec: &ActorSpec, incarnation: Incarnation, search: &mut Search) -> Result<(), LoadError> {
         let no_answer = || LoadError::NoLeader(RequestError("it does not answer".to_owned()));
         search.description = match self.ask_leader(SnapshotRequest::Describe { name: spec.name.clone() }).await {
             Ok(SnapshotResponse::Description(description)) => description,
@@ -108,7 +115,8 @@ impl SnapshotClient {
         keepers.retain(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
         let keepers: Vec<NodeId> = keepers.into_iter().map(|member| member.node).collect();
         let load = |node| async move {
-            (node, self.links.ask(node, SnapshotRequest::Load { name: spec.name.clone(), spec: spec.id }).await)
+            let request = SnapshotRequest::FenceAndLoad { name: spec.name.clone(), spec: spec.id, incarnation };
+            (node, self.links.ask(node, request).await)
         };
         let responses = stream::iter(keepers).map(load).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect::<Vec<_>>();
         let (responses, in_caches) = join(responses, self.actors.search_snapshot_caches(&spec.name, spec.id)).await;

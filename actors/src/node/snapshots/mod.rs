@@ -27,3 +27,4 @@ pub(crate) use self::client::SnapshotClient;
 pub(crate) use self::keepers::Progress;
 pub(crate) use self::replicator::{ActorSnapshot, Replicator};
 pub(crate) use self::server::{NEEDS_DATA_DIRS, SnapshotServer};
+pub(crate) use self::wire::SUPERSEDED;

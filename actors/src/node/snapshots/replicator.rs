@@ -1,6 +1,5 @@
 //! Sends the snapshots of one running actor to the keepers, and reports how far a majority has stored them.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::client::SnapshotClient;
 use super::keepers::{Keepers, Presence, Progress, SentVersion};
 use super::links::RequestError;
-use super::wire::{SnapshotRecord, SnapshotRequest, SnapshotResponse};
+use super::wire::{SUPERSEDED, SnapshotRecord, SnapshotRequest, SnapshotResponse};
 
 /// The interval at which the keepers are checked, and the caches of other nodes are updated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,6 +58,8 @@ pub(crate) struct Replicator<'a> {
     caches: Caches,
     /// True from the warning about a keeper's failure until no keeper fails.
     has_warned: bool,
+    /// True once a keeper has refused a snapshot because a later incarnation has loaded the state.
+    is_superseded: bool,
 }
 
 /// The outcome of a request.
@@ -115,10 +116,13 @@ impl<'a> Replicator<'a> {
             floor,
             caches: Caches::default(),
             has_warned: false,
+            is_superseded: false,
         };
-        let has_tried_floor = |replicator: &Self| replicator.floor.voters.is_some() || replicator.floor.retry.is_some();
+        let is_decided = |replicator: &Self| {
+            replicator.floor.voters.is_some() || replicator.floor.retry.is_some() || replicator.is_superseded
+        };
         // After a timeout, `run` continues.
-        let _ = timeout(START_TIMEOUT, replicator.run_until(has_tried_floor)).await;
+        let _ = timeout(START_TIMEOUT, replicator.run_until(is_decided)).await;
         replicator
     }
 
@@ -127,12 +131,13 @@ impl<'a> Replicator<'a> {
         self.stored_answers.subscribe()
     }
 
-    /// Replicates the actor's snapshots, until the future is dropped.
-    pub(crate) async fn run(&mut self) -> Infallible {
-        loop {
-            self.advance();
-            self.wait_for_event().await;
-        }
+    /// Replicates the actor's snapshots. Returns only if a later incarnation has superseded this one.
+    pub(crate) async fn run(&mut self) {
+        self.run_until(Replicator::is_superseded).await;
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded
     }
 
     /// Replicates the last snapshot of an actor that has ended. Returns whether a majority has its state.
@@ -307,6 +312,10 @@ impl<'a> Replicator<'a> {
             }
             // A keeper of protocol 15 does not name its voters.
             Ok(_) => true,
+            Err(RequestError(problem)) if problem == SUPERSEDED => {
+                self.is_superseded = true;
+                false
+            }
             Err(error) => {
                 let mesh = &self.client.mesh;
                 let is_expected = self.is_final || mesh.is_closed() || mesh.member(node).is_none();

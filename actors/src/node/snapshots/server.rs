@@ -88,6 +88,14 @@ impl SnapshotServer {
                 Ok(SnapshotResponse::Voters(member.quorum.view().borrow().voters.clone()))
             }
             SnapshotRequest::Load { name, spec } => Ok(SnapshotResponse::Replicas(self.store.load(&name, spec).await)),
+            SnapshotRequest::FenceAndLoad { name, spec, incarnation } => {
+                // The data directory may belong to another node by now.
+                if self.client.mesh.is_closed() {
+                    return Err("it has stopped".to_owned());
+                }
+                self.store.fence(spec, incarnation, self.is_in_ledger(&name, spec)).await;
+                Ok(SnapshotResponse::Replicas(self.store.load(&name, spec).await))
+            }
             SnapshotRequest::Flush => {
                 let problem = |_| if self.client.is_leaving() { STILL_DRAINING } else { "its actors are busy" };
                 timeout(FLUSH_TIMEOUT, self.client.flush()).await.map_err(problem)?;
@@ -126,12 +134,17 @@ impl SnapshotServer {
         {
             return Err("the snapshot is too large".to_owned());
         }
-        let is_spawned = || member.quorum.ledger().actors.get(name).is_some_and(|spec| spec.id == record.version.spec);
+        let is_spawned = || self.is_in_ledger(name, record.version.spec);
         let mut applied = member.quorum.applied();
         let catch_up = async { while !is_spawned() && applied.changed().await.is_ok() {} };
         // The outcome is checked below.
         let _ = timeout(LEDGER_TIMEOUT, catch_up).await;
         if is_spawned() { Ok(()) } else { Err("the actor is not in its replicated metadata".to_owned()) }
+    }
+
+    fn is_in_ledger(&self, name: &str, spec: u64) -> bool {
+        let Some((member, _)) = &self.voter else { return false };
+        member.quorum.ledger().actors.get(name).is_some_and(|actor| actor.id == spec)
     }
 
     /// This node's term as the leader, and whether the actor of this name is starting for the first time.

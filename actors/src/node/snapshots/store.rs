@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use starling_client::DataError;
+use starling_core::directory::Incarnation;
 use starling_core::ids::NodeId;
 use starling_remote::{Actors, SNAPSHOTS_BYTES_MAX, Version};
 use starling_runtime::whole_file;
 use tokio::sync::Semaphore;
 
 use super::file;
-use super::wire::{Replica, SnapshotRecord};
+use super::wire::{Replica, SUPERSEDED, SnapshotRecord};
 
 /// The name of the folder in the data directory.
 pub(in crate::node) const FOLDER: &str = "snapshots";
@@ -45,8 +46,28 @@ struct StoredActor {
     file: Option<Version>,
     /// The latest snapshot since this node's start, without its state, and whether it had one.
     received: Option<(SnapshotRecord, bool)>,
+    /// An incarnation that has loaded the actor's state, and has no file yet. Earlier incarnations are refused.
+    fence: Option<Incarnation>,
     is_accepted: bool,
     is_deleted: bool,
+}
+
+impl StoredActor {
+    fn latest(&self) -> Option<Version> {
+        self.received.as_ref().map(|(record, _)| record.version).max(self.file)
+    }
+
+    /// The earliest incarnation whose snapshots are accepted.
+    fn current_incarnation(&self) -> Option<Incarnation> {
+        self.latest().map(|latest| latest.incarnation).max(self.fence)
+    }
+
+    /// Sets the fence, and deletes the file of the previous one.
+    fn replace_fence(&mut self, folder: Option<&Path>, spec: u64, fence: Option<Incarnation>) {
+        if let Some((folder, previous)) = folder.zip(std::mem::replace(&mut self.fence, fence)) {
+            remove_path(&folder.join(file::fence_name(spec, previous)));
+        }
+    }
 }
 
 impl SnapshotStore {
@@ -55,9 +76,13 @@ impl SnapshotStore {
         let folder = data_dir.map(|data_dir| data_dir.join(FOLDER));
         let mut entries = HashMap::<u64, IndexEntry>::new();
         if let Some(folder) = &folder {
-            for version in list_versions(folder).map_err(|source| DataError::Io { path: folder.clone(), source })? {
+            let files = list_files(folder).map_err(|source| DataError::Io { path: folder.clone(), source })?;
+            for version in files.snapshots {
                 let older = entries.entry(version.spec).or_default().stored.lock().file.replace(version);
                 remove_file(folder, older);
+            }
+            for (spec, incarnation) in files.fences {
+                entries.entry(spec).or_default().stored.lock().replace_fence(Some(folder), spec, Some(incarnation));
             }
         }
         let disk_threads = Arc::new(Semaphore::new(DISK_THREADS_MAX));
@@ -72,26 +97,46 @@ impl SnapshotStore {
         }
         self.entries.lock().entry(version.spec).or_default().host = Some(host);
         let stored = self.with_actor(version.spec, move |stored, folder| {
-            let received = stored.received.as_ref().map(|(record, _)| record.version);
-            let latest = received.max(stored.file);
-            if latest.is_some_and(|latest| latest.incarnation > version.incarnation) {
-                return Err("it has a snapshot from a later start of the actor".to_owned());
+            if stored.current_incarnation() > Some(version.incarnation) {
+                return Err(SUPERSEDED.to_owned());
             }
             if stored.is_deleted {
                 return Err("the actor was stopped".to_owned());
             }
-            if Some(version) < latest {
+            if Some(version) < stored.latest() {
                 let is_synced = folder.is_none() || stored.file >= Some(version);
                 return if is_synced { Ok(()) } else { Err("a later snapshot could not be written".to_owned()) };
             }
             stored.received = Some((SnapshotRecord { state: None, ..record.clone() }, record.state.is_some()));
             stored.is_accepted = false;
             let Some(folder) = folder.filter(|_| stored.file != Some(version)) else { return Ok(()) };
-            write_file(folder, &record).map_err(|error| format!("{} cannot be written: {error}", folder.display()))?;
+            write_record(folder, &record)
+                .map_err(|error| format!("{} cannot be written: {error}", folder.display()))?;
             remove_file(folder, stored.file.replace(version));
+            stored.replace_fence(Some(folder), version.spec, None);
             Ok(())
         });
         stored.await.unwrap_or_else(|| Err("the actor was stopped, or the node is shutting down".to_owned()))
+    }
+
+    /// Refuses the snapshots of earlier incarnations from now on. An actor that is neither known here nor in the ledger is
+    /// ignored, which bounds the disk space.
+    pub(super) async fn fence(&self, spec: u64, incarnation: Incarnation, is_in_ledger: bool) {
+        if is_in_ledger {
+            self.entries.lock().entry(spec).or_default();
+        }
+        let fenced = self.with_actor(spec, move |stored, folder| {
+            if stored.is_deleted || stored.current_incarnation() >= Some(incarnation) {
+                return;
+            }
+            // The actor can still start with a full disk, and the fence then lasts until this node restarts.
+            if let Some(Err(error)) = folder.map(|folder| write_file(folder, &file::fence_name(spec, incarnation), &[]))
+            {
+                tracing::warn!(%error, "the start of an actor could not be recorded in the data directory");
+            }
+            stored.replace_fence(folder, spec, Some(incarnation));
+        });
+        fenced.await;
     }
 
     /// The latest snapshot of an actor, and its file if that differs or the other is evicted.
@@ -135,8 +180,9 @@ impl SnapshotStore {
     }
 
     pub(super) async fn delete(&self, spec: u64) {
-        let deleted = self.with_actor(spec, |stored, folder| {
+        let deleted = self.with_actor(spec, move |stored, folder| {
             stored.is_deleted = true;
+            stored.replace_fence(folder, spec, None);
             if let Some(folder) = folder {
                 remove_file(folder, stored.file.take());
             }
@@ -172,11 +218,19 @@ impl SnapshotStore {
     }
 }
 
-/// The versions of the files in a folder, in ascending order. Removes unfinished files.
-fn list_versions(folder: &Path) -> io::Result<BTreeSet<Version>> {
-    let mut versions = BTreeSet::new();
+/// The files of a folder, in ascending order.
+#[derive(Default)]
+struct Listing {
+    snapshots: BTreeSet<Version>,
+    /// The spec id and the incarnation of each fence.
+    fences: BTreeSet<(u64, Incarnation)>,
+}
+
+/// Also removes unfinished files.
+fn list_files(folder: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::default();
     let files = match fs::read_dir(folder) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(versions),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(listing),
         files => files?,
     };
     for entry in files {
@@ -184,21 +238,27 @@ fn list_versions(folder: &Path) -> io::Result<BTreeSet<Version>> {
         let name = name.to_string_lossy();
         match name.strip_suffix(".new").and_then(file::parse_name) {
             Some(_) => fs::remove_file(folder.join(&*name))?,
-            None => versions.extend(file::parse_name(&name)),
+            None => {
+                listing.snapshots.extend(file::parse_name(&name));
+                listing.fences.extend(file::parse_fence_name(&name));
+            }
         }
     }
-    Ok(versions)
+    Ok(listing)
 }
 
-fn write_file(folder: &Path, record: &SnapshotRecord) -> io::Result<()> {
+fn write_record(folder: &Path, record: &SnapshotRecord) -> io::Result<()> {
+    write_file(folder, &file::name(record.version), &file::encode(record).map_err(io::Error::other)?)
+}
+
+fn write_file(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     if !folder.is_dir() {
         // Not recursive: a data directory that was deleted must not come back.
         whole_file::create_private_directory(folder)
             .or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
         whole_file::sync_directory(&folder.join(".."))?;
     }
-    let bytes = file::encode(record).map_err(io::Error::other)?;
-    whole_file::write_private(&folder.join(file::name(record.version)), &bytes)
+    whole_file::write_private(&folder.join(name), bytes)
 }
 
 fn read_file(folder: &Path, version: Version) -> Result<SnapshotRecord, String> {
@@ -210,8 +270,13 @@ fn read_file(folder: &Path, version: Version) -> Result<SnapshotRecord, String> 
 }
 
 fn remove_file(folder: &Path, version: Option<Version>) {
-    let Some(path) = version.map(|version| folder.join(file::name(version))) else { return };
-    if let Err(error) = fs::remove_file(&path)
+    if let Some(version) = version {
+        remove_path(&folder.join(file::name(version)));
+    }
+}
+
+fn remove_path(path: &Path) {
+    if let Err(error) = fs::remove_file(path)
         && error.kind() != ErrorKind::NotFound
     {
         tracing::warn!(path = %path.display(), %error, "an obsolete snapshot could not be deleted");

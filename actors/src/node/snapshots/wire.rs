@@ -2,8 +2,13 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use starling_core::directory::Incarnation;
 use starling_core::ids::NodeId;
+use starling_core::protocol::V16;
 use starling_remote::Version;
+
+/// A keeper's reason for refusing the snapshot of an outdated incarnation.
+pub(crate) const SUPERSEDED: &str = "the actor has been started again elsewhere";
 
 /// A snapshot as keepers store it. It is also the content of their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +39,18 @@ pub(crate) enum SnapshotRequest {
     RaiseFloor { name: String, version: Version },
     /// To the leader: asks for the spec ids of all actors whose snapshots are kept.
     Specs,
+    /// To a keeper of protocol 16: as `Load`, and the keeper refuses the snapshots of earlier incarnations from now on.
+    FenceAndLoad { name: String, spec: u64, incarnation: Incarnation },
+}
+
+impl SnapshotRequest {
+    /// The request that a node of this protocol understands.
+    pub(super) fn for_protocol(self, protocol: u32) -> SnapshotRequest {
+        match self {
+            SnapshotRequest::FenceAndLoad { name, spec, .. } if protocol < V16 => SnapshotRequest::Load { name, spec },
+            request => request,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

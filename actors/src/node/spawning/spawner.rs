@@ -19,7 +19,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::actor_def::{ActorDef, ActorInit, StartedActor};
 use super::snapshot_driver::SnapshotDriver;
-use crate::node::snapshots::{ActorSnapshot, NEEDS_DATA_DIRS, Replicator, SnapshotClient};
+use crate::node::snapshots::{ActorSnapshot, NEEDS_DATA_DIRS, Replicator, SUPERSEDED, SnapshotClient};
 use crate::node::threads::ActorThreads;
 use starling_client::NodeClient;
 use starling_link::background::spawn_on;
@@ -271,7 +271,7 @@ impl Spawner {
         };
         let ending = match replicator.zip(driver) {
             None => Ending::Ended(ending.await),
-            Some((replicator, driver)) => self.store_snapshots(request, replicator, driver, ending).await,
+            Some((replicator, driver)) => self.store_snapshots(request, actor, replicator, driver, ending).await,
         };
         actors.let_go(actor);
         drop(running);
@@ -282,6 +282,7 @@ impl Spawner {
     async fn store_snapshots(
         &self,
         request: &SpawnRequest,
+        actor: u64,
         mut replicator: Replicator<'_>,
         driver: SnapshotDriver,
         ending: impl Future<Output = End>,
@@ -289,12 +290,16 @@ impl Spawner {
         let stored = replicator.stored_answers();
         let storing = async {
             tokio::select! {
-                never = replicator.run() => match never {},
+                () = replicator.run() => {
+                    // The voters refuse its snapshots, so it ends like an actor that has lost its name.
+                    request.actors.set_end_reason(actor, EndReason::NameLost);
+                    request.stop.send_replace(true);
+                    request.actors.let_go(actor);
+                }
                 never = driver.run(&stored, self.snapshots.flush_requests()) => match never {},
-                () = self.wait_for_final_stop(request) => {}
+                // The actor has left the ledger, so the voters refuse the snapshots of its drain.
+                () = self.wait_for_final_stop(request) => driver.release_all().await,
             }
-            // The actor has left the ledger, so the voters refuse the snapshots of its drain.
-            driver.release_all().await;
             pending::<End>().await
         };
         let end = tokio::select! {
@@ -304,6 +309,10 @@ impl Spawner {
         if self.is_stopped_for_good(request) {
             driver.release_all().await;
             return Ending::Ended(end);
+        }
+        if replicator.is_superseded() {
+            // The later start may have failed, and then the directory still counts on this actor.
+            return Ending::NotStored(SUPERSEDED.to_owned());
         }
         let is_stored = replicator.finish().await;
         let stored = *stored.borrow();
