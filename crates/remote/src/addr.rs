@@ -201,8 +201,9 @@ impl<A: Actor> RemoteAddr<A> {
     /// ```
     ///
     /// # Errors
-    /// [`RemoteError::Undelivered`] if earlier messages were lost. Any other error says why this message cannot be
-    /// queued.
+    /// [`RemoteError::Undelivered`] if earlier messages were lost. In an [atomic](crate::InlineContext::atomic)
+    /// handler, [`RemoteError::Deadline`] if the message was not queued within 30 s. Any other error says why this message
+    /// cannot be queued.
     #[doc(alias = "cast")]
     pub async fn tell<M: RemoteMessage>(&self, message: M) -> Result<(), RemoteError>
     where

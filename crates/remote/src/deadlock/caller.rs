@@ -99,6 +99,11 @@ pub(crate) fn note_mailbox_blocked() {
     HANDLER.set(HANDLER.get().map(|handler| RunningHandler { blocks_mailbox: true, ..handler }));
 }
 
+/// Returns whether the running handler is an atomic one of an inline actor.
+pub(crate) fn is_mailbox_blocked() -> bool {
+    HANDLER.get().is_some_and(|handler| handler.blocks_mailbox)
+}
+
 pub(super) fn is_in_cycle_with(actor: ActorId) -> bool {
     HANDLER.get().is_some_and(|handler| handler.cycle_with == Some(actor))
 }

@@ -248,12 +248,13 @@ impl Stage {
 }
 
 impl Place<'_> {
-    /// Takes a unit of tokio's cooperative budget for a new call, and yields if none is left.
+    /// Takes a unit of tokio's cooperative budget for a new call, and yields if none is left. `will_change_task` says
+    /// that the caller is about to move to another task, as the future of an inline handler does.
     #[inline]
-    pub(crate) fn poll_budget(&mut self, task: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_budget(&mut self, task: &mut Context<'_>, will_change_task: fn() -> bool) -> Poll<()> {
         self.end_yield();
         let Poll::Ready(budget) = poll_proceed(task) else {
-            self.begin_yield(task.waker());
+            self.begin_yield(task.waker(), will_change_task());
             return Poll::Pending;
         };
         budget.made_progress();
@@ -261,12 +262,12 @@ impl Place<'_> {
     }
 
     #[cold]
-    fn begin_yield(&mut self, waker: &Waker) {
+    fn begin_yield(&mut self, waker: &Waker, will_change_task: bool) {
         let (order, sender) = (self.order, try_id());
         order.update(|state| {
             let has_other_call = state.yielded.as_ref().is_some_and(|yielded| yielded.ticket_of(sender).is_some())
                 || state.queue.as_ref().is_some_and(|queue| queue.has_calls_of_current_task());
-            if has_other_call || !matches!(self.stage, Stage::New) {
+            if has_other_call || will_change_task || !matches!(self.stage, Stage::New) {
                 self.enqueue(state, waker);
             } else {
                 let ticket = state.take_ticket();
@@ -486,13 +487,13 @@ mod tests {
         let order = SendOrder::new(&Handle::current(), true);
         let mut task = Context::from_waker(Waker::noop());
         let mut yielded = order.begin_call();
-        while yielded.poll_budget(&mut task).is_ready() {}
+        while yielded.poll_budget(&mut task, || false).is_ready() {}
 
         let shared = order.clone();
         assert!(tokio::spawn(async move { shared.begin_call().take_turn(OLD).is_ok() }).await.unwrap());
         assert!(order.begin_call().take_turn(OLD) == Err(Obstacle::EarlierCalls));
 
-        assert!(yielded.poll_budget(&mut task).is_ready() && yielded.take_turn(OLD).is_ok());
+        assert!(yielded.poll_budget(&mut task, || false).is_ready() && yielded.take_turn(OLD).is_ok());
         drop(yielded);
         assert!(order.is_open_to(OLD));
     }

@@ -18,6 +18,8 @@ const BACKPRESSURE_BYTES: usize = 8 * 1024 * 1024;
 /// The number of queued bytes above which the link is closed, since the receiver does not read. The sender's requests
 /// limit the size of answers.
 const BUFFER_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The size of an item without its payload, at most.
+const ITEM_BYTES: usize = 32;
 
 /// The writing side of a link.
 pub(crate) struct SendQueue {
@@ -75,8 +77,8 @@ impl SendQueue {
         self.add(Urgency::Soon, |state| encode(item, &mut state.buffer))
     }
 
-    /// Queues a latency-sensitive item. If the link has capacity it is sent immediately, which saves a wake-up of the
-    /// writing task.
+    /// Queues a latency-sensitive item. If the link is idle the item is sent immediately, which saves a wake-up of the
+    /// writing task. Otherwise it shares a frame with other items, which costs less than a frame of its own.
     pub(crate) fn queue_now<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
         self.add(Urgency::Now, |state| encode(item, &mut state.buffer))
     }
@@ -100,18 +102,21 @@ impl SendQueue {
         }
         let bytes_before = state.queued_bytes();
         // Only the writing task wakes the senders that wait for capacity.
-        let may_bypass_task = !state.is_writing && bytes_before <= BACKPRESSURE_BYTES;
+        let may_bypass_task = urgency == Urgency::Now
+            && !state.is_writing
+            && bytes_before <= BACKPRESSURE_BYTES
+            && state.link.as_ref().is_some_and(LinkSender::is_idle);
         push(&mut state);
         if state.queued_bytes() > BUFFER_BYTES_MAX {
             drop(state);
             self.close();
             return Err(Closed);
         }
-        if urgency == Urgency::Now && may_bypass_task && state.try_flush() {
+        if may_bypass_task && state.try_flush() {
             return Ok(());
         }
         drop(state);
-        if bytes_before == 0 || urgency == Urgency::Now {
+        if bytes_before == 0 || may_bypass_task {
             self.has_items.notify_one();
         }
         Ok(())
@@ -184,6 +189,7 @@ impl SendQueueState {
     }
 
     fn push_with_payload<T: Serialize>(&mut self, item: &T, payload: &mut Vec<u8>) {
+        self.buffer.reserve(ITEM_BYTES + if payload.len() <= LARGE_BYTES { payload.len() } else { 0 });
         encode(item, &mut self.buffer);
         // Postcard writes bytes as their length and their content, so the item ends in a length of 0.
         let empty_length = self.buffer.pop();

@@ -4,15 +4,16 @@
 //! always yielded, so a place in the [queue](super::call_queue) would take all senders off the path without a lock. A
 //! yielded call therefore moves to the queue only if its task begins another call.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::BuildHasher;
 use std::task::Waker;
+
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use crate::flow::call_queue::{Sender, Ticket};
 
 /// The yielded calls, of which each task has at most one.
 pub(super) struct YieldedCalls {
-    calls: HashMap<Sender, (Ticket, Waker)>,
+    calls: FxHashMap<Sender, (Ticket, Waker)>,
     /// The number of calls for each bit of `mask`.
     counts: [u32; u64::BITS as usize],
     mask: u64,
@@ -20,7 +21,7 @@ pub(super) struct YieldedCalls {
 
 impl Default for YieldedCalls {
     fn default() -> YieldedCalls {
-        YieldedCalls { calls: HashMap::new(), counts: [0; _], mask: 0 }
+        YieldedCalls { calls: FxHashMap::default(), counts: [0; _], mask: 0 }
     }
 }
 
@@ -54,10 +55,12 @@ impl YieldedCalls {
 }
 
 /// Returns false if the sender is certain to have none of the calls that `mask` summarizes.
+#[inline]
 pub(super) fn may_include(mask: u64, sender: Sender) -> bool {
     mask & (1 << bit_of(sender)) != 0
 }
 
+#[inline]
 fn bit_of(sender: Sender) -> usize {
-    (BuildHasherDefault::<DefaultHasher>::new().hash_one(sender) % u64::from(u64::BITS)) as usize
+    (FxBuildHasher.hash_one(sender) % u64::from(u64::BITS)) as usize
 }

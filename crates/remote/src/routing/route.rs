@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -380,6 +381,10 @@ impl Address {
 
     /// Waits until all earlier tells are settled, also those to earlier holders of the name.
     pub(crate) async fn flush(&self) -> Result<(), RemoteError> {
+        self.limit_if_atomic(pin!(self.wait_for_tells())).await
+    }
+
+    async fn wait_for_tells(&self) -> Result<(), RemoteError> {
         let route = self.current_route(Purpose::Tell);
         let hosted = if let Ok(Route::Local(hosted)) = &route { Some(&**hosted) } else { None };
         let (kind, settled_rx) = match hosted {

@@ -3,7 +3,7 @@
 use std::any::type_name;
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use starling_codec::Names;
 use starling_context::Trace;
 use starling_core::directory::STATE_NOT_STORED;
 use tokio::sync::{TryAcquireError, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::actors::scope;
+use crate::deadlock::caller::is_mailbox_blocked;
 use crate::deadlock::graph::WaitKind;
 use crate::error::{Refused, RemoteError};
 use crate::flow::deadline::deadline_after;
@@ -22,7 +23,7 @@ use crate::hosting::hosted::HostedActor;
 use crate::links::peer::{LinkLost, NotSent, RemoteTarget, ReplyResult};
 use crate::mailbox::delivery::{Delivered, ReplyChannel};
 use crate::mailbox::dispatch::EnqueueFn;
-use crate::mailbox::inline::InlineCall;
+use crate::mailbox::inline::{InlineCall, is_in_turn};
 use crate::mailbox::receipt::Receipt;
 use crate::mailbox::spans::trace_message;
 use crate::protocol::message::RemoteMessage;
@@ -46,14 +47,15 @@ impl Address {
     ) -> Result<(), RemoteError> {
         let (mut message, mut place) = (Some(message), self.send_order()?.begin_call());
         // A loop of tells must yield now and then. That happens first, so that a cancelled tell has not been handled.
-        poll_fn(|task| place.poll_budget(task)).await;
+        poll_fn(|task| place.poll_budget(task, is_in_turn)).await;
         self.try_tell_locally(&mut message, find, inline, &mut place);
         if message.is_none() {
             return Ok(());
         }
         let (mut expires_at, mut is_moving) = (None, false);
         loop {
-            let Err(error) = self.tell_once(&mut message, find, &mut place).await else { return Ok(()) };
+            let outcome = self.limit_if_atomic(pin!(self.tell_once(&mut message, find, &mut place))).await;
+            let Err(error) = outcome else { return Ok(()) };
             is_moving |= self.is_moving();
             let is_between_holders = match error {
                 // The directory still names a holder that is gone.
@@ -69,6 +71,19 @@ impl Address {
             }
             pause_before_retry(&mut place, &error, is_first_retry).await;
         }
+    }
+
+    /// Gives a wait the default deadline of a `send` if the caller is an atomic handler. That may be waiting for its own
+    /// mailbox, directly or through other actors, and would never end.
+    pub(super) async fn limit_if_atomic(
+        &self,
+        wait: Pin<&mut impl Future<Output = Result<(), RemoteError>>>,
+    ) -> Result<(), RemoteError> {
+        if !is_mailbox_blocked() {
+            return wait.await;
+        }
+        let outcome = Box::pin(timeout(DEFAULT_TIMEOUT, wait)).await;
+        outcome.unwrap_or_else(|_| Err(RemoteError::Deadline { actor: self.label(), deadline: DEFAULT_TIMEOUT }))
     }
 
     /// After an error, the message was not sent and is still in `message`.

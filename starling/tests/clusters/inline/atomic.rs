@@ -81,3 +81,10 @@ async fn atomic_handlers_that_flood_each_other_do_not_deadlock() {
     shared.gate.add_permits(2);
     until(|| shared.count() == 2).await;
 }
+
+#[tokio::test]
+async fn an_atomic_handler_that_flushes_its_own_actor_gets_an_error() {
+    let (_node, [tally], _) = ring().await;
+    tokio::time::pause();
+    assert_eq!(tally.send(Atomic(Later::FlushInVain)).deadline(Duration::from_secs(60)).await, Ok(1));
+}

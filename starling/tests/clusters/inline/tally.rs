@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, ActorContext, Handler, Message, Running};
-use starling::{InlineContext, InlineFuture, Node, NodeRole, RemoteAddr, RemoteMessage};
+use starling::{InlineContext, InlineFuture, Node, NodeRole, RemoteAddr, RemoteError, RemoteMessage};
 use tokio::sync::Semaphore;
 
 use crate::common::{eventually, node, with_timeout};
@@ -155,6 +155,8 @@ pub(super) enum Later {
     Flush(u64),
     /// Passes the gate, and tells the next actor more bytes than may be in flight.
     Flood,
+    /// Flushes the next actor, and expects that to reach its deadline.
+    FlushInVain,
     Panic,
 }
 
@@ -184,7 +186,10 @@ impl Later {
                     next.tell(Step::Carry("x".repeat(14 << 20))).await.unwrap();
                 }
             }
-            (Later::Relay(_) | Later::Flush(_) | Later::Flood, _) => {}
+            (Later::FlushInVain, Some(next)) => {
+                assert!(matches!(next.flush().await, Err(RemoteError::Deadline { .. })))
+            }
+            (Later::Relay(_) | Later::Flush(_) | Later::Flood | Later::FlushInVain, _) => {}
             (Later::Panic, _) => panic!("on purpose"),
         }
         shared.increment()

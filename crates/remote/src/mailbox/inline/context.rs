@@ -88,8 +88,8 @@ impl<A: InlineActor> InlineContext<A> {
     }
 
     /// The response of a handler during whose `future` the actor handles no other message or timer, like actix's
-    /// `AtomicResponse`. The future must not wait for its own actor, with `send` or `flush`, directly or through
-    /// other actors. A snapshot may contain the handler's changes before the future has completed.
+    /// `AtomicResponse`. A call that needs this actor to take a message therefore fails at its deadline, which
+    /// `tell` and `flush` have here too. A snapshot may contain the handler's changes before the future has completed.
     #[doc(alias = "AtomicResponse")]
     pub fn atomic<R: Send + 'static>(&self, future: impl Future<Output = R> + Send + 'static) -> InlineFuture<R> {
         let blocked = self.mailbox.block();
