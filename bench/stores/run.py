@@ -50,7 +50,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         write_bucket(Path(folder, "data"))
         with SlowStore(Path(folder), options.latency_ms / 1000, options.connection_mb * 1e6).serving() as store:
-            results = {system: run_system(system, store) for system in options.systems}
+            results = {system: run_system(system, store, options.baseline) for system in options.systems}
     if not compare(results):
         sys.exit(1)
 
@@ -61,6 +61,7 @@ def parse_options() -> argparse.Namespace:
     add("jobs", nargs="*", help="functions of store_jobs.py; by default all")
     add("--only", type=split_commas, default=[""], help="only the jobs whose case contains one of these")
     add("--systems", nargs="+", type=split_commas, default=[SYSTEMS], help=f"some of {','.join(SYSTEMS)}")
+    add("--baseline", nargs=2, metavar=("PYTHONPATH", "PROGRAM"), help="also measure this other version of Starling")
     add("--latency-ms", type=float, default=60)
     add("--connection-mb", type=float, default=50, help="MB a second for each connection")
     add("--workers", type=int, default=2, help="the number of workers (2)")
@@ -70,6 +71,8 @@ def parse_options() -> argparse.Namespace:
     options.systems = [system for systems in options.systems for system in systems]
     if unknown := set(options.systems) - set(SYSTEMS):
         parser.error(f"{min(unknown)!r} is not a system: use {', '.join(SYSTEMS)}")
+    if options.baseline:
+        options.systems.append("baseline")
     return options
 
 
@@ -93,7 +96,7 @@ def log(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
-def run_system(system: str, store: SlowStore) -> Results:
+def run_system(system: str, store: SlowStore, baseline: list[str] | None) -> Results:
     """In a process of its own, which has no way to a real store."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     environment.update(
@@ -107,6 +110,8 @@ def run_system(system: str, store: SlowStore) -> Results:
         AWS_VIRTUAL_HOSTING="FALSE",
         GDAL_DISABLE_READDIR_ON_OPEN="EMPTY_DIR",
     )
+    if system == "baseline" and baseline:
+        environment.update(PYTHONPATH=baseline[0], STARLING_PROGRAM=baseline[1])
     log(f"\n{system:14} seconds    CPU  opening  cluster MB")
     command = [sys.executable, *sys.argv, "--child", system, store.url, str(store.folder)]
     subprocess.run(command, env=environment, stdout=sys.stderr, check=True)
