@@ -173,11 +173,6 @@ impl LinkSender {
         })
     }
 
-    /// True if no frame is waiting for the link's writer.
-    pub fn is_idle(&self) -> bool {
-        self.queue.capacity() == self.queue.max_capacity()
-    }
-
     /// True if nothing can be sent any more.
     pub fn is_closed(&self) -> bool {
         self.queue.is_closed()

@@ -77,8 +77,8 @@ impl SendQueue {
         self.add(Urgency::Soon, |state| encode(item, &mut state.buffer))
     }
 
-    /// Queues a latency-sensitive item. If the link is idle the item is sent immediately, which saves a wake-up of the
-    /// writing task. Otherwise it shares a frame with other items, which costs less than a frame of its own.
+    /// Queues a latency-sensitive item. If the link has capacity it is sent immediately, which saves a wake-up of the
+    /// writing task. That is faster even on a busy link, whose own writer combines frames.
     pub(crate) fn queue_now<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
         self.add(Urgency::Now, |state| encode(item, &mut state.buffer))
     }
@@ -102,21 +102,18 @@ impl SendQueue {
         }
         let bytes_before = state.queued_bytes();
         // Only the writing task wakes the senders that wait for capacity.
-        let may_bypass_task = urgency == Urgency::Now
-            && !state.is_writing
-            && bytes_before <= BACKPRESSURE_BYTES
-            && state.link.as_ref().is_some_and(LinkSender::is_idle);
+        let may_bypass_task = !state.is_writing && bytes_before <= BACKPRESSURE_BYTES;
         push(&mut state);
         if state.queued_bytes() > BUFFER_BYTES_MAX {
             drop(state);
             self.close();
             return Err(Closed);
         }
-        if may_bypass_task && state.try_flush() {
+        if urgency == Urgency::Now && may_bypass_task && state.try_flush() {
             return Ok(());
         }
         drop(state);
-        if bytes_before == 0 || may_bypass_task {
+        if bytes_before == 0 || urgency == Urgency::Now {
             self.has_items.notify_one();
         }
         Ok(())
