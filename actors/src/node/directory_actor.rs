@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use starling_core::directory::{ActorState, Directory, Effects, Event, FromNode, HeldName, LinkId, ToNode};
+use starling_core::directory::{ActorState, Directory, Effects, Event, FromNode, HeldName, LinkId, StartKind, ToNode};
 use starling_core::ids::{NodeId, Term, Time};
 use starling_core::protocol::{LedgerEntry, LedgerState};
 use starling_runtime::inbox::Inbox;
@@ -43,8 +43,8 @@ pub(crate) enum DirectoryInput {
     LeaseHolders { term: Term, nodes: Vec<NodeId> },
     /// This node's quorum has shut down. The reply is the task that passes its list of lease holders on, if any.
     Leave { reply: oneshot::Sender<Option<JoinHandle<()>>> },
-    /// Asks for the term, and whether the actor of this name is starting for the first time. Only a leader replies.
-    DescribeStart { name: String, reply: oneshot::Sender<(LeaderTerm, bool)> },
+    /// Asks for the term, and the kind of start of the actor with this name. Only a leader replies.
+    DescribeStart { name: String, reply: oneshot::Sender<(LeaderTerm, StartKind)> },
     /// Asks for the number of actors in each state. Only a leader replies.
     Count { reply: oneshot::Sender<Vec<(ActorState, u64)>> },
     /// Restores an actor that was given up. Only a leader replies, with its term and the actor's spec id.
@@ -267,7 +267,7 @@ impl NodeActor for DirectoryActor {
             DirectoryInput::DescribeStart { name, reply } => {
                 if let Some(LeadingDirectory { machine, term, .. }) = &self.leader_state {
                     // An error means that the node has stopped waiting.
-                    let _ = reply.send((term.clone(), machine.is_first_start(&name)));
+                    let _ = reply.send((term.clone(), machine.start_kind(&name)));
                 }
             }
             DirectoryInput::Count { reply } => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use starling_client::DataError;
+use starling_core::directory::StartKind;
 use starling_core::ids::NodeId;
 use starling_core::protocol::{LedgerEntry, SnapshotFloor};
 use starling_link::encode_one;
@@ -64,11 +65,13 @@ impl SnapshotServer {
     }
 
     /// Serves a link until it is closed.
-    pub(crate) async fn serve(&self, Link { peer, tx, rx }: Link) {
+    pub(crate) async fn serve(&self, link: Link) {
+        let protocol = link.protocol();
+        let Link { peer, tx, rx } = link;
         let (tx, room) = (&tx, Arc::new(Semaphore::new(CONCURRENT_BYTES_MAX)));
         let respond = |((number, request), permit): AdmittedRequest| async move {
             let _permit = permit;
-            let response = self.answer(peer, request).await.unwrap_or_else(SnapshotResponse::Failed);
+            let response = self.answer(peer, protocol, request).await.unwrap_or_else(SnapshotResponse::Failed);
             if let Ok(frame) = encode_one(&(number, response)) {
                 // An error means that the peer has gone.
                 let _ = tx.send(frame).await;
@@ -78,11 +81,11 @@ impl SnapshotServer {
         requests.for_each_concurrent(CONCURRENT_REQUESTS_MAX, respond).await;
     }
 
-    async fn answer(&self, peer: NodeId, request: SnapshotRequest) -> Result<SnapshotResponse, String> {
+    async fn answer(&self, peer: NodeId, protocol: u32, request: SnapshotRequest) -> Result<SnapshotResponse, String> {
         match request {
             SnapshotRequest::Store { name, record } => {
                 self.check_record(&name, &record).await?;
-                self.store.store(peer, &name, record).await?;
+                self.store.store(peer, protocol, &name, record).await?;
                 // The host checks that it counts a majority of the right voters.
                 let (member, _) = self.voter.as_ref().ok_or("it is not a voter")?;
                 Ok(SnapshotResponse::Voters(member.quorum.view().borrow().voters.clone()))
@@ -93,7 +96,7 @@ impl SnapshotServer {
                 if self.client.mesh.is_closed() {
                     return Err("it has stopped".to_owned());
                 }
-                self.store.fence(spec, incarnation, self.is_in_ledger(&name, spec)).await;
+                self.store.fence(spec, incarnation, self.is_in_ledger(&name, spec)).await?;
                 Ok(SnapshotResponse::Replicas(self.store.load(&name, spec).await))
             }
             SnapshotRequest::Flush => {
@@ -147,8 +150,8 @@ impl SnapshotServer {
         member.quorum.ledger().actors.get(name).is_some_and(|actor| actor.id == spec)
     }
 
-    /// This node's term as the leader, and whether the actor of this name is starting for the first time.
-    async fn ask_directory(&self, name: String) -> Result<(LeaderTerm, bool), String> {
+    /// This node's term as the leader, and the kind of start of the actor with this name.
+    async fn ask_directory(&self, name: String) -> Result<(LeaderTerm, StartKind), String> {
         const NOT_LEADER: &str = "it is not the leader";
         let (_, directory) = self.voter.as_ref().ok_or(NOT_LEADER)?;
         let (reply, answer) = oneshot::channel();
@@ -157,7 +160,7 @@ impl SnapshotServer {
     }
 
     async fn describe(&self, name: String) -> Result<ActorDescription, String> {
-        let (term, is_first_start) = self.ask_directory(name.clone()).await?;
+        let (term, start_kind) = self.ask_directory(name.clone()).await?;
         let floor = term.quorum.ledger().snapshot_floor(&name);
         let floor = floor.map(|SnapshotFloor { spec, incarnation, number }| Version { spec, incarnation, number });
         let with_name = |node: NodeId| {
@@ -166,10 +169,10 @@ impl SnapshotServer {
         };
         let voters = term.quorum.view().borrow().voters.clone();
         let voters: Vec<(NodeId, String)> = voters.into_iter().map(with_name).collect();
-        if is_first_start && floor.is_none() && !self.is_in_memory {
+        if start_kind != StartKind::Restart && floor.is_none() && !self.is_in_memory {
             self.check_data_dirs(&voters)?;
         }
-        Ok(ActorDescription { voters, floor, is_first_start })
+        Ok(ActorDescription { voters, floor, is_first_start: start_kind == StartKind::First })
     }
 
     /// Fails if a majority of the voters has no data directories, since it would write a snapshot to no disk.

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use starling_client::DataError;
 use starling_core::directory::Incarnation;
 use starling_core::ids::NodeId;
+use starling_core::protocol::V16;
 use starling_remote::{Actors, SNAPSHOTS_BYTES_MAX, Version};
 use starling_runtime::whole_file;
 use tokio::sync::Semaphore;
@@ -90,14 +91,23 @@ impl SnapshotStore {
     }
 
     /// Succeeds once this snapshot, or a later one of its incarnation, is synced. After an error it is at most in memory.
-    pub(super) async fn store(&self, host: NodeId, name: &str, record: SnapshotRecord) -> Result<(), String> {
+    pub(super) async fn store(
+        &self,
+        host: NodeId,
+        protocol: u32,
+        name: &str,
+        record: SnapshotRecord,
+    ) -> Result<(), String> {
         let version = record.version;
         if let Some(state) = &record.state {
             self.actors.cache_snapshot(name, version, state.clone());
         }
         self.entries.lock().entry(version.spec).or_default().host = Some(host);
         let stored = self.with_actor(version.spec, move |stored, folder| {
-            if stored.current_incarnation() > Some(version.incarnation) {
+            // A host of protocol 15 would go on answering after a refusal, although the later start may have failed.
+            let is_fenced = stored.fence > Some(version.incarnation);
+            let is_replaced = stored.latest().is_some_and(|latest| latest.incarnation > version.incarnation);
+            if is_replaced || (is_fenced && protocol >= V16) {
                 return Err(SUPERSEDED.to_owned());
             }
             if stored.is_deleted {
@@ -113,15 +123,17 @@ impl SnapshotStore {
             write_record(folder, &record)
                 .map_err(|error| format!("{} cannot be written: {error}", folder.display()))?;
             remove_file(folder, stored.file.replace(version));
-            stored.replace_fence(Some(folder), version.spec, None);
+            if !is_fenced {
+                stored.replace_fence(Some(folder), version.spec, None);
+            }
             Ok(())
         });
         stored.await.unwrap_or_else(|| Err("the actor was stopped, or the node is shutting down".to_owned()))
     }
 
-    /// Refuses the snapshots of earlier incarnations from now on. An actor that is neither known here nor in the ledger is
-    /// ignored, which bounds the disk space.
-    pub(super) async fn fence(&self, spec: u64, incarnation: Incarnation, is_in_ledger: bool) {
+    /// Refuses the snapshots of earlier incarnations from now on. Fails if the actor is neither known here nor in the
+    /// ledger, which bounds the disk space.
+    pub(super) async fn fence(&self, spec: u64, incarnation: Incarnation, is_in_ledger: bool) -> Result<(), String> {
         if is_in_ledger {
             self.entries.lock().entry(spec).or_default();
         }
@@ -136,7 +148,7 @@ impl SnapshotStore {
             }
             stored.replace_fence(folder, spec, Some(incarnation));
         });
-        fenced.await;
+        fenced.await.ok_or_else(|| "it does not know the actor yet".to_owned())
     }
 
     /// The latest snapshot of an actor, and its file if that differs or the other is evicted.

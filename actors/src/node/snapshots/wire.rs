@@ -81,6 +81,6 @@ pub(crate) struct ActorDescription {
     /// The voters, with their names.
     pub(super) voters: Vec<(NodeId, String)>,
     pub(super) floor: Option<Version>,
-    /// True if the request that has spawned the actor has not been answered yet.
+    /// True if the actor is being spawned, and no earlier attempt can have created it.
     pub(super) is_first_start: bool,
 }

@@ -30,6 +30,7 @@ mod wire;
 
 use self::leases::{GrantedLease, InheritedLeases, Standing};
 use self::registered::RegisteredNames;
+pub use self::spawned::StartKind;
 use self::spawned::{EndCause, SpawnPhase, SpawnedActor};
 pub use self::wire::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, ActorStatus, Answer, Ask, End, FromNode, HOST_LEFT, HeldName, Holder,
@@ -494,9 +495,9 @@ impl Directory {
         self.start_due_actors(now, effects);
     }
 
-    /// True if the request that has spawned the actor of this name still waits for it to run.
-    pub fn is_first_start(&self, name: &str) -> bool {
-        self.spawned.get(name).is_some_and(SpawnedActor::is_first_start)
+    /// What has preceded the current start of the spawned actor with this name.
+    pub fn start_kind(&self, name: &str) -> StartKind {
+        self.spawned.get(name).map_or(StartKind::Restart, SpawnedActor::start_kind)
     }
 
     /// Panics if the machine's records contradict each other. Meant for tests and simulations.

@@ -115,6 +115,17 @@ impl EndCause {
     }
 }
 
+/// What has preceded the current start of a spawned actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartKind {
+    /// The request that has spawned the actor still waits, and no other node was told to start it.
+    First,
+    /// That request still waits, but an earlier attempt may have created the actor.
+    RepeatedFirst,
+    /// The actor has run before.
+    Restart,
+}
+
 impl SpawnedActor {
     pub(super) fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
         let (waiters, failures) = Default::default();
@@ -173,6 +184,14 @@ impl SpawnedActor {
 
     pub(super) fn is_first_start(&self) -> bool {
         !self.waiters.is_empty()
+    }
+
+    pub(super) fn start_kind(&self) -> StartKind {
+        match (self.is_first_start(), self.last_node.is_some() || self.is_moving) {
+            (true, false) => StartKind::First,
+            (true, true) => StartKind::RepeatedFirst,
+            (false, _) => StartKind::Restart,
+        }
     }
 
     pub(super) fn holder(&self) -> Option<&Holder> {

@@ -268,6 +268,18 @@ fn a_start_that_outlasts_two_leaders_does_not_displace_a_holder_with_a_lease() {
     assert_eq!(env.active_holders("a"), [0]);
 }
 
+#[test]
+fn a_first_start_is_known_to_be_repeated_after_the_loss_of_its_node() {
+    let mut env = Env::new(3);
+    env.spawn(2, ActorSpec { placement: Placement::Near(node(0)), ..spec("a", Restart::Always) });
+    assert_eq!(env.directory.start_kind("a"), StartKind::First);
+    env.down(0);
+    env.advance_time(GRACE_US);
+    assert_eq!(env.directory.start_kind("a"), StartKind::RepeatedFirst);
+    env.start_all_actors();
+    assert_eq!(env.directory.start_kind("a"), StartKind::Restart);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Claim(u8, u8),
