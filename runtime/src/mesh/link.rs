@@ -422,6 +422,7 @@ async fn write_frames(
 ) -> io::Result<()> {
     let mut frames = Vec::with_capacity(FRAMES_PER_WRITE);
     let mut buffer = BytesMut::with_capacity(COALESCE_BYTES_MAX);
+    let mut is_busy = false;
     loop {
         let count = tokio::select! {
             count = queued.recv_many(&mut frames, FRAMES_PER_WRITE) => count,
@@ -433,6 +434,13 @@ async fn write_frames(
         if count == 0 {
             return Ok(());
         }
+        // The first sender wakes this task before the other senders have run. On a busy link, letting them add their frames
+        // saves system calls and wake-ups on both sides.
+        if (is_busy || count > 1) && count < FRAMES_PER_WRITE {
+            tokio::task::yield_now().await;
+            frames.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(FRAMES_PER_WRITE - count));
+        }
+        is_busy = frames.len() > 1;
         for QueuedFrame { head, tail, .. } in &frames {
             let length = head.len() + tail.len();
             if buffer.len() + 4 + length > COALESCE_BYTES_MAX && !buffer.is_empty() {
