@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -169,7 +170,7 @@ impl Runner {
         let run = self.new_run(activation, Cause::Call(call));
         if let Some(outcome) = earlier_outcome {
             activation.record.lock().is_dirty |= is_resent;
-            run.answer(outcome).await;
+            Box::pin(run.answer(outcome)).await;
         } else if run.check_key(is_resent).await.is_none() {
             // An entity without a queue does not read the clock.
             let started = (shares_queue || pace.lock().is_known()).then(Instant::now);
@@ -177,7 +178,9 @@ impl Runner {
             if has_caller && started.is_some_and(is_too_late) {
                 Box::pin(run.skip(Err(Box::new(EntityError::Full)), is_resent)).await;
             } else {
-                self.execute(activation, &run, handler.map_err(|error| *error), is_resent).await;
+                // Each call to an idle entity allocates a task. glibc is much faster for two futures below 1 KiB than for
+                // one above.
+                Box::pin(self.execute(activation, &run, handler.map_err(|error| *error), is_resent)).await;
                 started.into_iter().for_each(|started| pace.lock().record(name, started.elapsed()));
             }
         }
@@ -265,7 +268,7 @@ impl Runner {
         }
         let handled = match handler {
             Ok(handler) if may_be_retry => return Box::pin(self.execute_again(activation, run, handler)).await,
-            Ok(handler) => self.node.host.runs.track(run, self.invoke(activation, run, handler)).await,
+            Ok(handler) => self.node.host.runs.track(run, pin!(self.invoke(activation, run, handler))).await,
             Err(error) => Err(error),
         };
         self.conclude(run, handled, may_be_retry).await

@@ -62,8 +62,12 @@ impl Run {
         self.store_key(pending, &unfinished);
     }
 
-    /// Records the end of the handler, and queues the commit and the answer.
-    pub(super) async fn finish(&self, handled: Result<(Outcome, Change), EntityError>, must_store: bool) -> Ending {
+    /// Records the end of the handler at once. The returned future queues the commit and the answer.
+    pub(super) fn finish(
+        &self,
+        handled: Result<(Outcome, Change), EntityError>,
+        must_store: bool,
+    ) -> impl Future<Output = Ending> {
         self.node.host.runs.count(self.ownership.type_index(), handled.is_err());
         let has_committed = self.has_committed.load(Ordering::Relaxed);
         // The change and its receipt must be committed together.
@@ -93,8 +97,10 @@ impl Run {
             }
             (ending, outcome)
         };
-        self.answer(outcome).await;
-        ending
+        async move {
+            self.answer(outcome).await;
+            ending
+        }
     }
 
     /// Ends the run with this outcome, without calling its handler.

@@ -89,7 +89,9 @@ impl Runs {
     pub(super) fn count(&self, type_index: usize, has_failed: bool) {
         let [ended, failed] = &self.counts[type_index];
         ended.fetch_add(1, Ordering::Relaxed);
-        failed.fetch_add(has_failed.into(), Ordering::Relaxed);
+        if has_failed {
+            failed.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn ended(&self, type_index: usize) -> u64 {
