@@ -49,6 +49,8 @@ struct StoredActor {
     received: Option<(SnapshotRecord, bool)>,
     /// An incarnation that has loaded the actor's state, and has no file yet. Earlier incarnations are refused.
     fence: Option<Incarnation>,
+    /// The latest fence that could be written to a file.
+    fence_file: Option<Incarnation>,
     is_accepted: bool,
     is_deleted: bool,
 }
@@ -63,9 +65,10 @@ impl StoredActor {
         self.latest().map(|latest| latest.incarnation).max(self.fence)
     }
 
-    /// Sets the fence, and deletes the file of the previous one.
+    /// Sets a fence whose file is written, or removes the fence. Deletes the file of the previous fence.
     fn replace_fence(&mut self, folder: Option<&Path>, spec: u64, fence: Option<Incarnation>) {
-        if let Some((folder, previous)) = folder.zip(std::mem::replace(&mut self.fence, fence)) {
+        self.fence = fence;
+        if let Some((folder, previous)) = folder.zip(std::mem::replace(&mut self.fence_file, fence)) {
             remove_path(&folder.join(file::fence_name(spec, previous)));
         }
     }
@@ -145,8 +148,10 @@ impl SnapshotStore {
             if let Some(Err(error)) = folder.map(|folder| write_file(folder, &file::fence_name(spec, incarnation), &[]))
             {
                 tracing::warn!(%error, "the start of an actor could not be recorded in the data directory");
+                stored.fence = Some(incarnation);
+            } else {
+                stored.replace_fence(folder, spec, Some(incarnation));
             }
-            stored.replace_fence(folder, spec, Some(incarnation));
         });
         fenced.await.ok_or_else(|| "it does not know the actor yet".to_owned())
     }

@@ -25,7 +25,7 @@ pub(super) const RETRY_US: u64 = 500_000;
 /// The delay before an actor that could not be created after a move is started again, in microseconds.
 const CREATE_RETRY_US: u64 = 2_000_000;
 /// The delay before loading an actor's state is retried, unless a lookup comes first, in microseconds.
-const LOAD_RETRY_US: u64 = 5_000_000;
+pub(super) const LOAD_RETRY_US: u64 = 5_000_000;
 /// The longest time that lookups wait for such a retry, in microseconds.
 const LOAD_WAIT_US: u64 = 2_000_000;
 /// The minimum length of a node id prefix. A shorter string may be the name of an absent node.
@@ -182,12 +182,9 @@ impl SpawnedActor {
             && self.problem.as_ref().is_some_and(|problem| problem.starts_with(STATE_UNAVAILABLE))
     }
 
-    pub(super) fn is_first_start(&self) -> bool {
-        !self.waiters.is_empty()
-    }
-
     pub(super) fn start_kind(&self) -> StartKind {
-        match (self.is_first_start(), self.last_node.is_some() || self.is_moving) {
+        let is_awaited = !self.waiters.is_empty();
+        match (is_awaited, self.last_node.is_some() || self.is_moving) {
             (true, false) => StartKind::First,
             (true, true) => StartKind::RepeatedFirst,
             (false, _) => StartKind::Restart,
@@ -459,12 +456,13 @@ impl Directory {
             }
             return;
         }
+        let may_have_state = spawned.start_kind() != StartKind::First;
         spawned.last_node = spawned.current_node().or(spawned.last_node);
         spawned.has_failed_to_start = matches!(cause, EndCause::StartFailed(_));
         // This is no failure of the actor.
         if let EndCause::StartFailed(problem) = cause
             && problem.starts_with(STATE_UNAVAILABLE)
-            && !spawned.is_first_start()
+            && may_have_state
         {
             spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + LOAD_RETRY_US) };
             spawned.problem = Some(problem.clone());

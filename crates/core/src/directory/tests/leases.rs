@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::directory::leases::UNLEASED_GRACE_US;
+use crate::directory::spawned::LOAD_RETRY_US;
 
 impl Env {
     /// The nodes on which an actor of this name may start a handler, whether they have a link or not.
@@ -278,6 +279,24 @@ fn a_first_start_is_known_to_be_repeated_after_the_loss_of_its_node() {
     assert_eq!(env.directory.start_kind("a"), StartKind::RepeatedFirst);
     env.start_all_actors();
     assert_eq!(env.directory.start_kind("a"), StartKind::Restart);
+}
+
+#[test]
+fn a_repeated_first_start_that_cannot_load_its_state_is_retried() {
+    let mut env = Env::new(2);
+    env.spawn(1, ActorSpec { placement: Placement::Near(node(0)), ..spec("a", Restart::Always) });
+    let spawn_request = env.request_count;
+    env.down(0);
+    env.advance_time(GRACE_US);
+
+    let (_, incarnation) = env.nodes.get_mut(&1).unwrap().starting.pop().unwrap();
+    let outcome = Err(format!("{STATE_UNAVAILABLE}a voter does not answer"));
+    env.from(1, FromNode::Started { name: "a".to_owned(), incarnation, outcome });
+    assert!(env.ledger.contains_key("a"), "the voters would delete the snapshots of the earlier attempt");
+
+    env.advance_time(LOAD_RETRY_US);
+    env.start_all_actors();
+    assert!(matches!(env.answers[&spawn_request], Answer::Held(Some(_))));
 }
 
 #[derive(Clone, Debug)]
